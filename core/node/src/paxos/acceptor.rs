@@ -1,28 +1,30 @@
-//! The acceptor promises, reports and accepts. It never claims more than its disk can show.
+//! The acceptor makes promises, reports its log and accepts proposals. It never tells a peer more than it has on disk.
 //!
-//! A promise binds in memory at once. So an `Accept` of a lower view is either in the report, or refused.
+//! A promise takes effect in memory at once, before it is durable. So an `Accept` of a lower view either arrived
+//! earlier and is part of the report, or is rejected.
 //!
 //! # The log
-//! A [`LogEntry`] has the newest readable batch of its index with its view (`accepted`), and whether that is
-//! `committed`. To save memory, a batch may be on the disk only; `unspill` brings it back. Everything up to the *base*
-//! is compacted into a snapshot.
+//! A [`LogEntry`] holds the newest readable batch of its index with its view (`accepted`), and whether that batch is
+//! `committed`. To save memory, a batch may be kept only on disk, and `unspill` puts it back into memory. Everything up
+//! to the *base* of the log has been compacted into a snapshot.
 //!
-//! # What is in doubt after damage
-//! The journal drops a *torn* record, which was being written at a crash and so was never acknowledged. Any other
-//! unreadable record may have helped to choose a batch. The model assumes that a restart notices each such loss (H8).
-//! One case escapes, unless `seal` is `eager`: a record that rots before the second copy of its header is written
-//! looks torn. That is an unnoticed loss, until a peer shows it ([`Paxos::restart_incomplete`]).
+//! # What is in doubt after corruption
+//! The journal drops a *torn* record, which was being written during a crash and so was never acknowledged. Any other
+//! unreadable record may have helped to choose a batch. The model assumes that a restart detects each such loss (H8).
+//! There is one exception, unless the setting `seal` is `eager`: a record that is corrupted before the second copy of
+//! its header is written looks torn. That loss goes unnoticed until a peer provides evidence of it
+//! ([`Paxos::restart_incomplete`]).
 //!
 //! | what is lost | how the acceptor knows | what it reports | what repairs it |
 //! | --- | --- | --- | --- |
 //! | the batch of a record | the header is stored twice | `unknown`: index, view and digest | a new record at that index |
 //! | whole records | the journal lists each file's records and highest index | `lost_through`: any index up to there may lack its newest record, unless the entry is `certain` | everything up to there is committed |
-//! | records newer than that list | their file is damaged | `lost_through` without a bound | [`Paxos::set_repair_target`] finds a bound |
+//! | records newer than that list | their file is corrupted | `lost_through` without a bound | [`Paxos::set_repair_target`] finds a bound |
 //! | the snapshot | its checksum | `compacted_through`, as before | [`Paxos::install`] |
 //!
 //! A log with a `lost_through` is *incomplete*. An entry is `certain` if its record was written after the loss, and
-//! *intact* if it has no `unknown` either. The promise has six copies, and a disk that has lost them never votes again
-//! (H11, H12).
+//! *intact* if it also has no `unknown`. The promise is stored in six copies, and a data directory that has lost all of
+//! them never votes again (H11, H12).
 
 use super::{Acceptance, Diverged, Paxos, Proposal, Proposer, Recorder, RoleState, durable::AfterSync};
 use crate::{
@@ -39,7 +41,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Loss {
     through: Index,
-    /// The loss is repaired once the commit index is here.
+    /// The loss is repaired once the commit index reaches this index. `None` until a bound is known.
     repair_target: Option<Index>,
 }
 
@@ -54,21 +56,22 @@ impl<R: RoleState> Paxos<R> {
         journal.covers(self.promise_ticket)
     }
 
-    /// Whether a peer's message of `view` may be followed. If the view is above the promise, it must be promised first.
+    /// Checks whether this member may act on a peer's message of `view`. If the view is above the current promise, the
+    /// caller must promise it first.
     #[inline]
     pub fn check_view(&self, view: View) -> Result<(), Ignored> {
         if view < self.promised {
             Err(Ignored::OldView)
         } else if view > self.promised && view.node == self.me {
-            // This member has never opened that view.
+            // The view belongs to this member, but this member has never campaigned for it.
             Err(Ignored::Impostor)
         } else {
             Ok(())
         }
     }
 
-    /// Promises `view`: nothing below it is accepted or proposed from now on. Returns the role that this
-    /// [ends](Paxos::resign).
+    /// Promises `view`: from now on, this member accepts and proposes nothing in a lower view. A candidate or leader
+    /// therefore [resigns](Paxos::resign). Returns the previous role.
     #[must_use]
     pub fn promise(&mut self, recorder: &mut impl Recorder, view: View) -> Proposer<R> {
         assert!(view > self.promised, "no_higher_promise: a promise only rises");
@@ -80,12 +83,13 @@ impl<R: RoleState> Paxos<R> {
         self.resign()
     }
 
-    /// Answers `Prepare` of `view` with at most `entries_max` entries from `from` on. Of a batch that `omits` selects,
-    /// only the digest is sent. Also returns whether the candidate has to ask for more.
+    /// Builds the response to a `Prepare` of `view`, with at most `entries_max` entries starting at `from`. If `omits`
+    /// returns true for a batch, only its digest is sent. Also returns whether the candidate has to request more
+    /// chunks.
     ///
-    /// Each chunk states its range and what is compacted. So above `compacted_through` and `lost_through`, an index
-    /// without an entry means *nothing accepted*, never *removed meanwhile* (H6). Chunks may be of different ages,
-    /// because nothing of a lower view is accepted any more.
+    /// Each chunk states its range and how far the log is compacted. So above `compacted_through` and `lost_through`,
+    /// an index without an entry means that *nothing was accepted*, never that the entry was *removed in the meantime*
+    /// (H6). The chunks may be built at different times, because the member no longer accepts anything of a lower view.
     pub fn report(
         &self,
         view: View,
@@ -102,6 +106,7 @@ impl<R: RoleState> Paxos<R> {
         (AfterSync::new(promise), has_more)
     }
 
+    /// Builds one chunk of the report, with whole batches. See [`Paxos::report`].
     pub(super) fn chunk(&self, view: View, from: Index, entries_max: usize) -> Promise {
         assert!(view == self.promised, "has_promised: a report follows its promise");
         let end = self.log.last().next().max(from);
@@ -126,8 +131,8 @@ impl<R: RoleState> Paxos<R> {
         promise
     }
 
-    /// A candidate takes whatever a report omits as proof that nothing was accepted there. So this compares a report
-    /// with the log once more before it leaves.
+    /// A candidate takes a missing entry in a report as proof that nothing was accepted at that index. Because safety
+    /// depends on that, this function compares the report with the log once more before it is sent.
     fn assert_hides_nothing(&self, promise: &Promise) {
         assert!(promise.end > self.log.last(), "no_record: a report ends above the last record");
         assert!(promise.compacted_through >= self.log.base(), "not_compacted: a report says what is compacted");
@@ -154,7 +159,7 @@ impl<R: RoleState> Paxos<R> {
     fn report_entry(&self, index: Index) -> Option<PromiseEntry> {
         let LogEntry { accepted, committed, unknown, certain } = self.log.at(index).clone();
         let omitted = self.log.on_disk(index).map(|stored| (stored.view, stored.location.digest()));
-        // Of a batch that was compacted recently, only the digest is known, as of a damaged one.
+        // Only the digest of a recently compacted batch is known, so it is reported like a corrupted batch.
         let compacted =
             self.log.compacted_digest(index).map(|digest| Unknown { view: View::ZERO, digest, committed: true });
         let unknown = unknown.map(|unknown| *unknown).or(compacted);
@@ -183,7 +188,7 @@ impl<R: RoleState> Paxos<R> {
         self.log.storage().unspill(index, &batch);
         let old = self.log.at(index);
         let acceptance = self.log.acceptance(index);
-        // An entry in doubt is written again, so that its record is newer than every lost one.
+        // An entry that is in doubt is written again, so that its record is newer than every lost record.
         let is_repeated = acceptance == Some((view, digest)) && old.is_intact();
         if !is_repeated {
             // The header of a lost record may say that this batch is committed.
@@ -202,46 +207,52 @@ impl<R: RoleState> Paxos<R> {
         Ok(AfterSync::new(Acceptance::new(self.me, Proposal { view, index, digest }, ticket)))
     }
 
-    /// For a quorum read: this member has accepted nothing above the result. An incomplete log cannot tell.
+    /// Returns the high-water mark for a quorum read: this member has accepted nothing above that index. Returns `None`
+    /// if the log is incomplete, because a lost record may have had a higher index.
     pub fn report_high_water(&self) -> Option<Index> {
         self.loss.is_none().then(|| self.log.last().max(self.known_commit_index()))
     }
 
-    // ---- Damage and repair.
+    // ---- Corruption and repair.
 
+    /// Whether the journal may have lost records that it cannot identify.
     pub fn is_incomplete(&self) -> bool {
         self.loss.is_some()
     }
 
+    /// Whether the snapshot is corrupted, so that this member needs one from a peer.
     pub fn has_lost_state(&self) -> bool {
         self.has_lost_state
     }
 
-    /// Records may be lost up to `through`: zero if none is, and [`Index::MAX`] if no bound is known.
+    /// Marks the log as possibly having lost records up to `through`. The value is zero if nothing is lost, and
+    /// [`Index::MAX`] if no bound is known.
     pub(super) fn doubt(&mut self, through: Index) {
         let repair_target = (through < Index::MAX).then_some(through);
         if repair_target > Some(self.log.last()) {
-            // Reports end at the end of the log, and a candidate must decide each index in doubt.
+            // Extend the log, because a report covers only the log and a candidate must decide each index in doubt.
             self.log.put(through, LogEntry::default());
         }
         self.loss = (through > Index::ZERO).then_some(Loss { through, repair_target });
     }
 
-    /// A peer has shown that a record which seemed torn was acknowledged. So every index is in doubt. The caller has
-    /// told the journal, which remembers that across restarts.
+    /// Puts every index in doubt, because a peer has shown that a record which seemed torn had been acknowledged. The
+    /// caller has already informed the journal, which remembers the loss across restarts.
     pub fn restart_incomplete(&mut self) {
         self.doubt(Index::MAX);
         self.log.set_certain(false);
     }
 
+    /// Whether records are lost and no upper bound for their indexes is known yet.
     pub fn needs_repair_target(&self) -> bool {
         self.loss.is_some_and(|loss| loss.repair_target.is_none())
     }
 
-    /// Bounds a loss by a leader's [`Paxos::answer_repair`]. The caller checks by the request's nonce that the answer
-    /// is newer than the loss.
+    /// Sets an upper bound for a loss, from the result of a leader's [`Paxos::answer_repair`]. The caller uses the
+    /// nonce of the request to check that the response is newer than the loss.
     ///
-    /// One window above that commit index is enough, because each lost record was proposed in one of two ways:
+    /// A bound of one window above the leader's commit index is enough, because each lost record was proposed in one of
+    /// two ways:
     /// - By that leader. Its proposals are at most one window above its commit index.
     /// - In an earlier view. No earlier view chooses a batch above that leader's recovered range, which is committed.
     ///
@@ -252,13 +263,14 @@ impl<R: RoleState> Paxos<R> {
         }
     }
 
-    /// The index up to which everything must be committed to repair the log. It covers each `unknown` too: if that
-    /// batch was never chosen, only a new batch replaces its record.
+    /// The index up to which everything must be committed to repair the log. It also covers each `unknown`, because if
+    /// that batch was never chosen, only a new batch can replace its record.
     pub fn incomplete_until(&self) -> Option<Index> {
         self.loss.and_then(|loss| loss.repair_target).max(self.log.last_unknown())
     }
 
-    /// Ends the doubt once a committed batch stands in for every lost record that mattered.
+    /// Marks the log as complete again once the commit index has reached the repair target. At that point a committed
+    /// batch has replaced every lost record that mattered.
     #[inline]
     pub fn finish_repair(&mut self, recorder: &mut impl Recorder) {
         let commit_index = self.log.commit_index();

@@ -1,17 +1,17 @@
-//! Nothing that vouches for the disk leaves before the disk has synced.
+//! Holds back messages and votes until the records that they depend on are durable.
 //!
-//! A step changes memory and appends to the journal at once. It returns its vote as [`AfterSync`]. The caller pushes
-//! that into the [`SyncQueue`], and sends or counts only what it pops there. A member's own acceptance takes that way
-//! too.
+//! A step of the protocol changes the state in memory and appends to the journal at the same time. It returns its vote
+//! wrapped in [`AfterSync`]. The caller pushes that value into the [`SyncQueue`], and sends or counts only the values
+//! that it pops from the queue. This also applies to the leader's own acceptance.
 //!
-//! A [`Ticket`] stands for *all* promises and batches that the journal has got so far. That is stricter than necessary,
-//! but simple. So a report waits for its promise and for each acceptance in it (H4), and an acceptance waits for its
-//! record and for the promise of its view.
+//! A [`Ticket`] stands for *all* promises and batches that were appended to the journal so far. That is stricter than
+//! necessary, but simple. So a report waits for its promise and for each acceptance in it (H4), and an acceptance waits
+//! for its record and for the promise of its view.
 
 use crate::journal::{Journal, Ticket};
 use alloc::collections::VecDeque;
 
-/// A value that may be sent or counted only when everything that the journal has got so far is durable.
+/// A value that may be sent or counted only when everything that was appended to the journal so far is durable.
 #[must_use = "push it into the `SyncQueue`"]
 #[derive(Debug)]
 pub struct AfterSync<T>(T);
@@ -27,7 +27,7 @@ impl<T> AfterSync<T> {
     }
 }
 
-/// The values that wait for the disk, the oldest first. A crash drops them.
+/// The values that wait for a sync, oldest first. They are lost in a crash.
 #[derive(Clone, Debug)]
 pub struct SyncQueue<T> {
     queue: VecDeque<(Ticket, T)>,

@@ -20,7 +20,7 @@
 //! # What the types do not prove
 //! - *That the sender is right.* Evidence from a message proves only that the driver delivered this message from this
 //!   peer. Members are assumed not to lie, and a handler can still *send* a wrong message.
-//! - *That the sender may vote.* The replica checks the sender's disk and epoch before it opens a message.
+//! - *That the sender may vote.* The replica checks the sender's data directory and epoch before it opens a message.
 //! - *That the evidence is fresh or relevant.* It may be late or repeated. The function that takes it compares the
 //!   view, the index and the digest, and ignores evidence that does not match.
 //! - *That the disk is honest.* A completed sync is what the disk has reported as complete.

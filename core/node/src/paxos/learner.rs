@@ -1,15 +1,15 @@
-//! The learner commits batches that are chosen, and replaces old ones by snapshots.
+//! The learner commits batches that are chosen, and replaces old batches with snapshots.
 //!
-//! To know that an index is chosen is not enough: the batch that this member holds there may be an older one (H2).
-//! There are five ways to commit:
+//! It is not enough to know that an index is chosen, because the batch that this member holds there may be an older one
+//! (H2). There are five ways to commit:
 //! - [`Paxos::commit_chosen`]: a quorum was counted for this batch, here or elsewhere.
 //! - [`Paxos::commit_by_index`]: the commit index of a view covers the batch that was accepted *in that view*.
 //! - [`Paxos::commit_recovered`]: phase 1 has shown that the batch is chosen.
 //! - [`Paxos::fetch`]: a peer sends the batch as committed.
 //! - [`Paxos::install`]: a peer sends a snapshot.
 //!
-//! The commit index is the end of the committed entries without a gap. A commit need not be durable: the acceptances
-//! of the quorum are, so a member that forgets a commit learns it again.
+//! The commit index is the highest index up to which all entries are committed. A commit need not be durable, because
+//! the acceptances of the quorum are: a member that forgets a commit learns it again.
 
 use super::{Chosen, Diverged, FetchedBatch, LeaderCommit, Paxos, Proposal, Recorder, RoleState};
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
 };
 use core::ops::RangeInclusive;
 
-/// What this member has heard about chosen indexes, whether or not it has their batches.
+/// What this member knows about chosen indexes, whether or not it has their batches.
 #[derive(Clone, Debug)]
 pub(super) struct Learner {
     /// Everything up to here is chosen.
@@ -31,7 +31,7 @@ pub(super) struct Learner {
     highest_chosen: Index,
     /// A view, and the highest commit index in its messages.
     advertised: (View, Index),
-    /// The commit index that the journal has got last.
+    /// The commit index that was last passed to the journal.
     pub(super) recorded: Index,
 }
 
@@ -50,7 +50,8 @@ impl<R: RoleState> Paxos<R> {
         self.learner.chosen_through.max(self.log.commit_index())
     }
 
-    /// How far it is worth fetching. No rule depends on it.
+    /// The highest index that is known to be chosen. It only limits how far this member fetches, so safety does not
+    /// depend on it.
     pub fn highest_chosen(&self) -> Index {
         self.learner.highest_chosen
     }
@@ -60,6 +61,7 @@ impl<R: RoleState> Paxos<R> {
         if self.learner.advertised.0 == view { self.learner.advertised.1 } else { Index::ZERO }
     }
 
+    /// Records that `index` is chosen. That says nothing about lower indexes.
     pub fn record_chosen(&mut self, index: Index) {
         self.learner.highest_chosen = self.learner.highest_chosen.max(index);
     }
@@ -85,7 +87,8 @@ impl<R: RoleState> Paxos<R> {
 
     // ---- Commits.
 
-    /// Whether the log has the batch that is `chosen`. From that view on, no other batch is proposed at its index.
+    /// Whether the log holds the batch of the proposal `chosen`. An acceptance in a later view counts too, because from
+    /// the view of `chosen` on, no other batch is proposed at its index.
     pub fn holds(&self, chosen: Proposal) -> bool {
         let newest = self.log.at(chosen.index).newest();
         newest.is_some_and(|(view, batch)| *view >= chosen.view && batch.digest() == chosen.digest)
@@ -107,17 +110,19 @@ impl<R: RoleState> Paxos<R> {
         }
     }
 
-    fn commit_accepted(&mut self, recorder: &mut impl Recorder, index: Index, how: Learned) {
+    fn commit_accepted(&mut self, recorder: &mut impl Recorder, index: Index, learned: Learned) {
         let LogEntry { accepted: Some((_, batch)), committed: false, certain, .. } = self.log.at(index) else { return };
-        recorder.emit_event(NodeEvent::Committed { index, digest: batch.digest(), how });
+        recorder.emit_event(NodeEvent::Committed { index, digest: batch.digest(), how: learned });
         if !certain {
-            // Damage may go away, and a restart takes the last record of an index. That must not be a lost one.
+            // The entry may have a newer record that was unreadable at startup. Corruption can be transient, and a
+            // restart uses the last record of an index, so write the batch again to supersede any such record.
             recorder.journal().append(Record::Committed { index, batch: batch.clone() });
         }
         self.log.mark_committed(index);
     }
 
-    /// Stores a batch that a peer has committed. A leader that it [overtakes](Paxos::is_overtaken_by) resigns first.
+    /// Stores a batch that a peer has committed. If the batch [overtakes](Paxos::is_overtaken_by) this leader, the
+    /// leader must resign first.
     pub fn fetch(&mut self, recorder: &mut impl Recorder, fetched: &FetchedBatch) -> Result<(), Diverged> {
         let index = fetched.index();
         let batch = fetched.batch();
@@ -125,14 +130,14 @@ impl<R: RoleState> Paxos<R> {
         self.commit_batch(recorder, index, batch, Learned::Fetched)
     }
 
-    /// Replaces whatever was accepted at `index` by the chosen batch. Reports show it as committed, so it wins every
-    /// election (H5). The entry keeps its old view, which then says nothing about the batch.
+    /// Replaces whatever was accepted at `index` with the chosen batch. Reports show the batch as committed, so every
+    /// later election picks it (H5). The entry keeps its old view, which from then on says nothing about the batch.
     pub(super) fn commit_batch(
         &mut self,
         recorder: &mut impl Recorder,
         index: Index,
         batch: &Batch,
-        how: Learned,
+        learned: Learned,
     ) -> Result<(), Diverged> {
         let digest = batch.digest();
         self.check_commit(index, digest)?;
@@ -147,7 +152,7 @@ impl<R: RoleState> Paxos<R> {
         if old.unknown.is_some() {
             recorder.emit_event(NodeEvent::Repaired { index });
         }
-        recorder.emit_event(NodeEvent::Committed { index, digest, how });
+        recorder.emit_event(NodeEvent::Committed { index, digest, how: learned });
         let view = old.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
         self.log.put(index, LogEntry::intact(view, batch.clone(), true));
         Ok(())
@@ -157,7 +162,7 @@ impl<R: RoleState> Paxos<R> {
     #[inline]
     pub(super) fn check_commit(&self, index: Index, digest: Digest) -> Result<(), Diverged> {
         let entry = self.log.at(index);
-        let differs = entry.committed && self.log.acceptance(index).is_some_and(|(_, own)| own != digest)
+        let differs = entry.committed && self.log.acceptance(index).is_some_and(|(_, own_digest)| own_digest != digest)
             || entry.unknown.as_ref().is_some_and(|unknown| unknown.committed && unknown.digest != digest);
         if differs { Err(Diverged) } else { Ok(()) }
     }
@@ -170,7 +175,8 @@ impl<R: RoleState> Paxos<R> {
         self.learner.recorded
     }
 
-    /// Writes the commit index along with the next sync, so that a restart has less to learn. Nothing waits for it.
+    /// Writes the commit index along with the next sync, so that the member has less to learn after a restart. Nothing
+    /// waits for this write.
     pub fn record_commit_index(&mut self, journal: &mut Journal) {
         self.learner.recorded = self.log.commit_index();
         journal.stage_commit_index(self.learner.recorded, self.log.commit_hash());
@@ -184,8 +190,9 @@ impl<R: RoleState> Paxos<R> {
 
     // ---- Snapshots.
 
-    /// Adopts a peer's snapshot that is durable here, with the configurations up to its index. Entries above it stay.
-    /// A snapshot does not show its batches, so a leader cannot tell whether it is overtaken, and resigns first (H1).
+    /// Installs a peer's snapshot, which is already durable on this member, with the configurations up to its index.
+    /// Entries above the snapshot are kept. A snapshot does not show its batches, so a leader cannot tell whether it
+    /// has been overtaken, and must resign first (H1).
     pub fn install(&mut self, meta: &SnapshotMeta, history: ConfigurationHistory) {
         if meta.index > self.log.commit_index() {
             assert!(!self.is_leader(), "not_overtaken: the leader resigns first");

@@ -1,11 +1,13 @@
-//! The rules on which safety rests: Multi-Paxos with flexible quorums, on disks that may be damaged.
+//! The rules on which safety rests: Multi-Paxos with flexible quorums, on disks that may be corrupted.
 //!
-//! This directory says what *may* happen. It knows no time, no options and no queues of requests. [`crate::replica`]
-//! decides *when* something happens and to whom it is sent, and can change this state only by these functions.
-//! Read this page, then [`acceptor`], [`durable`], [`evidence`], [`proposer`], [`choice`] and [`learner`].
+//! This directory defines what *may* happen. It has no clock, no options and no request queues. [`crate::replica`]
+//! decides *when* something happens and to whom a message is sent, and can change the Paxos state only through the
+//! functions here. Read this page, then [`acceptor`], [`durable`], [`evidence`], [`proposer`], [`choice`] and
+//! [`learner`].
 //!
-//! Members may crash. Messages may be lost, late or repeated, but are never false. Disks may damage what they have
-//! synced. A disk that forgets *unnoticed* is outside the proof: [`choice`] says when the cluster survives that too.
+//! Members may crash. Messages may be lost, delayed or duplicated, but members never lie. Disks may corrupt data that
+//! they have synced. The proof does not cover a disk that loses data *without a trace*; [`choice`] explains when the
+//! cluster survives that too.
 //!
 //! # Terms
 //! | here | meaning |
@@ -13,12 +15,12 @@
 //! | view | Raft's term: a round, and the only member that may lead it |
 //! | batch, digest | the content of one log index, and the hash that identifies it |
 //! | promise | a vote in an election. The member accepts nothing of a lower view afterwards |
-//! | phase 1 quorum, phase 2 quorum | enough promises to lead; enough acceptances to choose. Each of one kind shares a member with each of the other. Both are majorities by default |
+//! | phase 1 quorum, phase 2 quorum | enough promises to lead; enough acceptances to choose. Every phase 1 quorum shares a member with every phase 2 quorum. Both are majorities by default |
 //! | chosen | a phase 2 quorum has durably accepted the batch in one view. Raft calls that committed |
 //! | committed | this member knows that the batch is chosen. Everything up to its *commit index* is committed |
 //! | known commit index | the highest commit index of *any* member that this one has heard of. Reports carry it |
 //! | window | how many indexes above the leader's commit index may be in progress |
-//! | epoch | the stretch of the log that one configuration governs. Its views are above all views of earlier epochs |
+//! | epoch | the range of the log that one configuration governs. Its views are above all views of earlier epochs |
 //! | (H4) | a known way to lose data, which the rule beside it prevents. `docs/internals/protocol.md` lists them |
 //!
 //! # The algorithm
@@ -34,24 +36,24 @@
 //! 6. The acceptances of a phase 2 quorum choose the batch ([`Paxos::count`]). The members then [commit](learner) it.
 //!
 //! # Why a chosen batch survives
-//! - *An election.* Say b is chosen in view v. The voters of a later leader include a member that accepted b. It did so
-//!   before it promised, so it reports b, or a batch of a view above v. By induction, all those views proposed b too.
-//!   So step 3 picks b.
-//! - *A power loss.* `Prepare`, a report and an acceptance leave only after the disk has synced what they state
-//!   ([`durable`]). So a crash undoes only what nobody has counted. A leader's memory is not durable, and need not be:
-//!   after a restart it can only campaign for a higher view.
-//! - *A damaged record.* The journal notices each loss, and the member reports that it is in doubt, never that the
-//!   index is empty ([`acceptor`]). At that index, the candidate treats it like a member that has not answered
-//!   ([`choice`]). So the candidate finds another copy, or waits.
-//! - *A change of members.* Only the voters of one epoch decide an index, so quorums of different epochs need not meet.
-//!   An old leader proposes nothing above its epoch ([`Paxos::may_propose`]). A new one has committed everything below
-//!   its own ([`Paxos::enter`], [`Paxos::may_campaign`]).
+//! - *An election.* Suppose that batch b is chosen in view v. The voters of a later leader include a member that
+//!   accepted b. It did so before it promised, so it reports b, or a batch of a view above v. By induction, all those
+//!   views proposed b too. So step 3 picks b.
+//! - *A power loss.* A `Prepare`, a report or an acceptance is sent only after the disk has synced what it states
+//!   ([`durable`]). So a crash undoes only votes that nobody has counted. A leader's state is not durable, and need not
+//!   be, because after a restart the member can only campaign for a higher view.
+//! - *A corrupted record.* The journal detects each loss, and the member reports that the index is in doubt, never that
+//!   it is empty ([`acceptor`]). At that index, the candidate treats the member as if it had not replied ([`choice`]).
+//!   So the candidate finds another copy, or waits.
+//! - *A membership change.* Only the voters of one epoch decide an index, so quorums of different epochs need not
+//!   intersect. The leader of the old epoch proposes nothing beyond that epoch ([`Paxos::may_propose`]). The leader of
+//!   the new epoch has committed all earlier epochs ([`Paxos::enter`], [`Paxos::may_campaign`]).
 //!
 //! # The model
-//! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. A function checks the
-//! guards that one member can know. If a message or a disk can break a guard, the function returns an error. If only a
-//! bug of the caller can, it asserts the guard, also in release builds. `docs/internals/guards.md` says how
-//! each guard is enforced. A test keeps that list and this table complete.
+//! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. Each function here
+//! checks those guards that a single member can check. If a message or a disk can violate a guard, the function returns
+//! an error. If only a bug in the caller can, the function asserts the guard, also in release builds.
+//! `docs/internals/guards.md` says how each guard is enforced. A test keeps that list and this table complete.
 //!
 //! | action | file in `core/node/src` | function |
 //! | --- | --- | --- |
@@ -67,7 +69,7 @@
 //! | `extend_prefix` | `log.rs` | the same name |
 //! | `raise_commit_index` | `paxos/proposer.rs` | `advertised_commit_index`, `is_overtaken_by` |
 //! | `install`, `compact` | `paxos/learner.rs` | the same name |
-//! | `lose_record` | the environment | a disk is damaged |
+//! | `lose_record` | the environment | a disk is corrupted |
 //! | `restart_incomplete`, `doubt`, `set_repair_target`, `finish_repair` | `paxos/acceptor.rs` | the same name |
 //! | `answer_repair`, `resign` | `paxos/proposer.rs` | the same name |
 //! | `enter` | `paxos/mod.rs` | the same name |
@@ -109,17 +111,19 @@ pub use proposer::{Campaign, Leadership, Outcome, Proposer, RecoveredBatch, Role
 #[derive(Clone, Debug)]
 pub struct Paxos<R: RoleState> {
     me: NodeId,
-    /// The epoch in which this member votes, the first index that it decides, and its quorums and window.
+    /// The epoch in which this member votes. The next two fields are the first index that the epoch decides, and its
+    /// quorums and window.
     epoch: Epoch,
     epoch_start: Index,
     configuration: Configuration,
-    /// The highest view promised. It binds at once, and is durable once the journal covers `promise_ticket`.
+    /// The highest view promised. The promise takes effect at once, and is durable once the journal covers
+    /// `promise_ticket`.
     promised: View,
     promise_ticket: Ticket,
     /// The accepted and the committed batches, and the commit index.
     log: Log,
     loss: Option<Loss>,
-    /// Whether the snapshot is damaged, and with it the state up to the base of the log.
+    /// Whether the snapshot is corrupted, so that the state up to the base of the log is lost.
     has_lost_state: bool,
     proposer: Proposer<R>,
     learner: Learner,
@@ -133,19 +137,19 @@ pub struct Proposal {
     pub digest: Digest,
 }
 
-/// A batch contradicts the one that is committed at this index, or that this leader has proposed there.
+/// The error that a batch contradicts the one that is committed at its index, or that this leader has proposed there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Diverged;
 
-/// Takes what a step writes to the disk, and its trace events.
+/// Receives the side effects of a protocol step: its journal records and its trace events.
 pub trait Recorder {
     fn journal(&mut self) -> &mut Journal;
     fn emit_event(&mut self, node_event: NodeEvent);
 }
 
 impl<R: RoleState> Paxos<R> {
-    /// The state after a start: the promise and the log from the disk, and no candidacy or leadership. The journal
-    /// syncs what it has read, and `ticket` covers that (H7).
+    /// Builds the state after a start: the promise and the log come from the disk, and the member is a follower. The
+    /// journal syncs everything that it has read, and `ticket` covers that sync (H7).
     pub fn restart(
         recovered: Recovered,
         history: ConfigurationHistory,
@@ -180,7 +184,8 @@ impl<R: RoleState> Paxos<R> {
         &self.log
     }
 
-    /// Moves batches between memory and disk. That changes no view and no digest, so no rule depends on it.
+    /// Gives access to the functions that move batches between memory and disk. They change no view and no digest, so
+    /// safety does not depend on them.
     pub fn storage(&mut self) -> Storage<'_> {
         self.log.storage()
     }
@@ -204,9 +209,9 @@ impl<R: RoleState> Paxos<R> {
         &self.configuration
     }
 
-    /// Enters the epoch that follows the commit index, so all earlier epochs are committed here. The caller then
-    /// promises `view`, or campaigns for it. `is_removed` says that this disk has lost its vote. Returns the
-    /// role that this [ends](Paxos::resign).
+    /// Enters the epoch that contains the index after the commit index, so this member has committed all earlier
+    /// epochs. The caller then promises `view`, or campaigns for it. `is_removed` says that this data directory no
+    /// longer has a vote. A candidate or leader [resigns](Paxos::resign). Returns the previous role.
     #[must_use]
     pub fn enter(&mut self, recorder: &mut impl Recorder, view: View, is_removed: bool) -> Proposer<R> {
         let EpochConfiguration { epoch, first, configuration, disks, .. } =

@@ -1,8 +1,10 @@
-//! The proposer campaigns, leads, proposes and counts. All its state is in memory, and ends with its view.
+//! The proposer campaigns, leads, proposes batches and counts votes. All its state is in memory, and is dropped when
+//! the member leaves the view.
 //!
-//! Each view belongs to one member. That member opens only views above its promise, and the new promise is durable
-//! before `Prepare` leaves. So no view is led twice, not even after a crash. A leader gives each index one batch.
-//! So a view and an index determine the batch, and the leader may send a proposal before its own disk has synced.
+//! Each view belongs to one member. That member campaigns only for views above its promise, and the new promise is
+//! durable before `Prepare` is sent. So no view is led twice, not even after a crash. A leader proposes only one batch
+//! at each index. So a view and an index determine the batch, and the leader may send a proposal before its own disk
+//! has synced.
 //!
 //! [`Proposer`] is the only record of a member's role. The replica's own state for a role, such as a leader's
 //! heartbeats, is stored inside it ([`RoleState`]). So that state exists exactly as long as the role does.
@@ -45,7 +47,7 @@ pub enum Proposer<R: RoleState> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Campaign {
     view: View,
-    /// The first index that `Prepare` asks about. Everything below it is committed here.
+    /// The first index that `Prepare` requests. This member has committed everything below it.
     from: Index,
     /// Every index up to this one was known to be chosen before `Prepare` was sent.
     known_chosen: Index,
@@ -54,7 +56,7 @@ pub struct Campaign {
 /// The state of a candidate. It dereferences to the caller's part of that state.
 #[derive(Clone, Debug)]
 pub struct Candidacy<C> {
-    /// `None` until the promise of its own view is durable.
+    /// `None` until the candidate's promise of its own view is durable.
     phase1: Option<Phase1>,
     state: C,
 }
@@ -77,31 +79,37 @@ struct Phase1 {
 /// The digest of each picked batch that a candidate lacks, and the members that have it.
 pub type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 
-/// What the answers so far allow a candidate to do.
+/// What the replies so far allow a candidate to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
+    /// The replies are not enough to decide every index.
     Wait,
-    /// It needs a snapshot. This member has compacted its log; if it sends none, the caller asks the others.
+    /// The candidate needs a snapshot, because the given member has compacted an index that the candidate lacks. If
+    /// that member sends no snapshot, the caller requests one from the others.
     Install(NodeId),
+    /// The candidate must first fetch these batches, of which the replies contain only the digests.
     Fetch(Wanted),
+    /// The candidate is now the leader.
     Elected,
 }
 
 /// The state of a leader. It dereferences to the caller's part of that state.
 ///
-/// Only [`Paxos::lead`] creates it, and it ends with the view. So a function that takes `&Leadership` runs only at a
-/// leader.
+/// Only [`Paxos::lead`] creates this state, and it is dropped when the member leaves the view. So a function that takes
+/// `&Leadership` runs only on a leader.
 #[derive(Clone, Debug)]
 pub struct Leadership<L> {
     /// The index of the next proposal.
     next: Index,
-    /// The digests of the proposals right below `next`. They include all that are above the commit index.
+    /// The digests of the most recent proposals, which end just below `next`. They include every proposal above the
+    /// commit index.
     proposed: VecDeque<Digest>,
     /// The rest of the recovered range, from `next` on.
     plan: VecDeque<RecoveredBatch>,
     /// Whether the recovered range is committed.
     has_recovered: bool,
-    /// Whether other members count too, and so may know before the leader that a batch is chosen.
+    /// Whether this leader has let a delegate count votes. A delegate may know before the leader that a batch is
+    /// chosen.
     has_delegated: bool,
     state: L,
 }
@@ -135,12 +143,15 @@ impl<L> Leadership<L> {
         self.plan.front()
     }
 
-    /// Whether a read that waits for `index` sees every batch that any member has executed, unless a later view exists.
+    /// Whether a read that waits for `index` sees every batch that any member has executed, provided that no later view
+    /// exists. The last proposed index always qualifies. The commit index qualifies only if no delegate can be ahead of
+    /// the leader.
     pub fn covers_commits(&self, index: Index, commit_index: Index) -> bool {
         self.has_recovered && (index.next() == self.next || !self.has_delegated && index == commit_index)
     }
 
-    /// The one batch of this view at `index`, unless the index is committed long since or not reached yet.
+    /// The digest of the only batch that this view proposes at `index`. Returns `None` if the index was committed long
+    /// ago, or if no batch has been assigned to it yet.
     fn digest(&self, index: Index) -> Option<Digest> {
         match index.0.checked_sub(self.next.0) {
             Some(ahead) => self.plan.get(usize::try_from(ahead).ok()?).map(|picked| picked.batch.digest()),
@@ -173,7 +184,7 @@ impl<L> Slot<'_, L> {
         &mut self.leadership.state
     }
 
-    /// Gives the index to the batch with this digest. The caller sends the proposal, and accepts it here too.
+    /// Assigns the index to the batch with this digest. The caller sends the proposal, and also accepts it locally.
     pub fn propose(self, recorder: &mut impl Recorder, digest: Digest) -> Tally {
         let recovered = self.recovered().is_some();
         let proposal @ Proposal { view, index, .. } = self.take_index(digest);
@@ -184,7 +195,10 @@ impl<L> Slot<'_, L> {
     fn take_index(self, digest: Digest) -> Proposal {
         let Self { leadership, view, commit_index } = self;
         let picked = leadership.plan.pop_front();
-        assert!(picked.is_none_or(|it| it.batch.digest() == digest), "follows_phase1: the picked batch is proposed");
+        assert!(
+            picked.is_none_or(|picked| picked.batch.digest() == digest),
+            "follows_phase1: the picked batch is proposed"
+        );
         let index = leadership.next;
         leadership.next = index.next();
         leadership.proposed.push_back(digest);
@@ -220,7 +234,8 @@ impl Tally {
         self.is_chosen
     }
 
-    /// Ends the count if a delegate has reported this proposal as `chosen`. Returns whether that is news.
+    /// Finishes the tally if `chosen`, which a delegate has reported, is about this proposal. Returns true unless it is
+    /// about another proposal or the tally was already finished.
     pub fn close(&mut self, chosen: Chosen) -> bool {
         chosen.proposal() == self.proposal && !mem::replace(&mut self.is_chosen, true)
     }
@@ -256,12 +271,14 @@ impl<R: RoleState> Paxos<R> {
 
     // ---- Phase 1.
 
-    /// A leader needs the state, and the entries of earlier epochs: the voters of this epoch cannot decide those.
+    /// Whether this member may become a candidate. A leader needs the service's state and all entries of earlier
+    /// epochs, because the voters of this epoch cannot decide those entries.
     pub fn may_campaign(&self) -> bool {
         !self.has_lost_state && self.log.commit_index().next() >= self.epoch_start
     }
 
-    /// Promises a new view of this member.
+    /// Becomes a candidate by promising a new view that belongs to this member. Once the promise is durable, the caller
+    /// passes the result to [`Paxos::prepare`].
     pub fn campaign(&mut self, recorder: &mut impl Recorder, view: View, state: R::Candidate) -> AfterSync<Campaign> {
         assert!(view.node == self.me, "new_view: a candidate owns its view");
         assert!(self.may_campaign(), "after_earlier_epochs: a candidate has their entries, and the state");
@@ -270,7 +287,8 @@ impl<R: RoleState> Paxos<R> {
         AfterSync::new(Campaign { view, from: self.log.commit_index().next(), known_chosen: self.known_commit_index() })
     }
 
-    /// Begins to collect promises. Returns the first index for `Prepare`; `None` if the candidacy has ended meanwhile.
+    /// Begins to collect promises. Returns the first index for `Prepare`, or `None` if this candidacy was given up
+    /// during the sync.
     pub fn prepare(&mut self, recorder: &mut impl Recorder, campaign: Campaign) -> Option<Index> {
         let Proposer::Candidate(candidacy) = &mut self.proposer else { return None };
         if candidacy.phase1.is_some() || campaign.view != self.promised {
@@ -293,26 +311,28 @@ impl<R: RoleState> Paxos<R> {
         matches!(self.proposer, Proposer::Candidate(_))
     }
 
-    /// Whether `Prepare` of `view` is sent, and its answers still count.
-    pub fn collects(&self, view: View) -> bool {
+    /// Whether this member has sent `Prepare` for `view`, and is still collecting the replies.
+    pub fn is_collecting_promises(&self, view: View) -> bool {
         self.phase1().is_some() && view == self.promised
     }
 
-    pub fn has_heard(&self, peer: NodeId) -> bool {
+    /// Whether at least one chunk of the reply of `peer` has arrived in the current candidacy.
+    pub fn has_reply_from(&self, peer: NodeId) -> bool {
         self.phase1().is_some_and(|phase1| phase1.replies.contains_key(&peer))
     }
 
-    /// The first index that `peer` has yet to report; `None` if it owes nothing.
-    pub fn unreported(&self, peer: NodeId) -> Option<Index> {
+    /// The first index that `peer` has yet to report. Returns `None` if its reply is complete, or if this member is not
+    /// collecting promises.
+    pub fn first_unreported_index(&self, peer: NodeId) -> Option<Index> {
         let Phase1 { campaign, replies } = self.phase1()?;
-        replies.get(&peer).map_or(Some(campaign.from), |answer| (!answer.complete).then_some(answer.covered))
+        replies.get(&peer).map_or(Some(campaign.from), |reply| (!reply.complete).then_some(reply.covered))
     }
 
     /// Adds the next chunk of a member's report.
     pub fn collect(&mut self, chunk: PromiseChunk) -> Result<(), Ignored> {
         let from = chunk.sender();
         let promise = chunk.into_promise();
-        if !self.collects(promise.view) {
+        if !self.is_collecting_promises(promise.view) {
             return Err(Ignored::Unsolicited);
         }
         let phase1 = self.phase1_mut().ok_or(Ignored::Unsolicited)?;
@@ -324,15 +344,16 @@ impl<R: RoleState> Paxos<R> {
             .add(promise)
     }
 
-    /// Records that `peer` has no snapshot to send. Returns whether that concerns a candidacy.
-    pub fn peer_has_lost_state(&mut self, peer: NodeId) -> bool {
+    /// Records that `peer` has no snapshot to send. Returns whether the current candidacy has a reply from that peer,
+    /// and so is affected.
+    pub fn record_peer_lost_state(&mut self, peer: NodeId) -> bool {
         let Some(phase1) = self.phase1_mut() else { return false };
-        phase1.replies.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
+        phase1.replies.get_mut(&peer).map(|reply| reply.has_lost_state = true).is_some()
     }
 
-    /// Becomes the leader if the answers decide every index above the commit index. `fetched` supplies the bytes of
-    /// batches that the answers name only by their digests. `new_leader` builds the caller's state from the quorums
-    /// and the members that have promised.
+    /// Becomes the leader if the replies decide every index above the commit index. `fetched` supplies the batches of
+    /// which the replies contain only the digests. `new_leader` builds the caller's state from the quorums and the
+    /// members that have promised.
     pub fn lead(
         &mut self,
         recorder: &mut impl Recorder,
@@ -344,15 +365,16 @@ impl<R: RoleState> Paxos<R> {
         let first = self.log.commit_index().next();
         let quorums = self.configuration.quorums();
         let mut replies = replies.clone();
-        replies.retain(|_, answer| answer.complete);
-        // The own report is durable: `Campaign` has waited for all acceptances, and a candidate accepts nothing.
-        let own = replies.entry(self.me).insert_entry(PromiseReply { covered: first, ..PromiseReply::default() });
-        own.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
+        replies.retain(|_, reply| reply.complete);
+        // The candidate's own report needs no further sync: `Campaign` has waited for all earlier acceptances, and a
+        // candidate accepts nothing.
+        let own_reply = replies.entry(self.me).insert_entry(PromiseReply { covered: first, ..PromiseReply::default() });
+        own_reply.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
         let promisers: NodeSet = replies.keys().copied().collect();
         if !quorums.has_phase1_quorum(promisers) {
             return Outcome::Wait;
         }
-        let end = replies.values().map(|answer| answer.end).fold(first, Index::max);
+        let end = replies.values().map(|reply| reply.end).fold(first, Index::max);
         let required = RequiredReports::for_election(quorums);
         let mut plan = VecDeque::new();
         let mut wanted = Wanted::new();
@@ -386,8 +408,8 @@ impl<R: RoleState> Paxos<R> {
         Outcome::Elected
     }
 
-    /// Gives up the candidacy or the leadership. That is safe at any time, and there is no way back into the view.
-    /// Returns the role that has ended, so that the caller can clean up after it.
+    /// Gives up the candidacy or the leadership. That is safe at any time, and the member never leads that view again.
+    /// Returns the previous role, so that the caller can clean up its state.
     #[must_use]
     #[inline]
     pub fn resign(&mut self) -> Proposer<R> {
@@ -400,8 +422,9 @@ impl<R: RoleState> Paxos<R> {
         self.leader().is_some()
     }
 
-    /// Whether the next index is within the window (H9) and the epoch (H10). A change of the configuration takes effect
-    /// one window after its index, so the window ensures that a leader knows the boundary in time.
+    /// Whether this member leads, and its next index is within the window (H9) and the epoch (H10). A configuration
+    /// change takes effect one window after its index, so the window ensures that a leader knows the end of its epoch
+    /// in time.
     #[inline]
     pub fn may_propose(&self) -> bool {
         self.leader().is_some_and(|&Leadership { next, .. }| {
@@ -430,20 +453,22 @@ impl<R: RoleState> Paxos<R> {
         Ok(Some(Tally { is_chosen: true, ..Tally::new(proposal) }))
     }
 
-    /// Whether this member campaigns or leads, and has not proposed this batch. Then a clone of it uses the same view.
+    /// Whether this member campaigns or leads, but has not proposed this batch. If such a batch arrives in this
+    /// member's own view, then a clone of this member is using the same view.
     pub(super) fn has_not_proposed(&self, index: Index, digest: Digest) -> bool {
         self.is_candidate() || self.is_overtaken_by(index, digest)
     }
 
-    /// Lets another member, a *delegate*, send a proposal and count for it. A delegate decides nothing: whether a
-    /// quorum has accepted is a fact about the acceptors. So several members may count one proposal, and each may
-    /// crash.
+    /// Records that the leader lets another member, a *delegate*, send a proposal and count its votes. A delegate
+    /// decides nothing, because whether a quorum has accepted is a fact about the acceptors. So several members may
+    /// count the votes for one proposal, and any of them may crash.
     pub fn delegate(&mut self) {
         if let Proposer::Leader(leadership) = &mut self.proposer {
             leadership.has_delegated = true;
         }
     }
 
+    /// Starts a tally for a proposal that the leader has delegated to this member.
     pub fn count_as_delegate(&self, delegated: DelegatedProposal) -> Tally {
         let proposal = delegated.proposal();
         assert!(proposal.view == self.promised, "a delegate counts with the quorums of the promised view");
@@ -469,7 +494,8 @@ impl<R: RoleState> Paxos<R> {
 
     // ---- The commit index of the view.
 
-    /// Whether the recovered range, and whatever was proposed after it, has just become committed.
+    /// Whether the recovered range and everything proposed after it is committed, but [`Paxos::finish_recovery`] has
+    /// not been called yet.
     #[inline]
     pub fn may_finish_recovery(&self) -> bool {
         self.leader().is_some_and(|leadership| {
@@ -478,8 +504,9 @@ impl<R: RoleState> Paxos<R> {
         })
     }
 
-    /// From now on the commit index covers everything that an earlier view has chosen, or ever will.
-    /// Returns the caller's state of the leader. Does nothing unless [`Paxos::may_finish_recovery`] is true.
+    /// Records that the recovered range is committed. From now on the commit index covers everything that an earlier
+    /// view has chosen, or ever will. Returns the caller's part of the leader's state. Does nothing unless
+    /// [`Paxos::may_finish_recovery`] is true.
     pub fn finish_recovery(&mut self) -> Option<&mut R::Leader> {
         if !self.may_finish_recovery() {
             return None;
@@ -495,20 +522,24 @@ impl<R: RoleState> Paxos<R> {
         self.leader().is_some_and(|leadership| leadership.has_recovered)
     }
 
-    /// The commit index for this leader's messages, zero until it has recovered. It says: up to here, what *this view*
-    /// has proposed is chosen. That stays true because an [overtaken](Paxos::is_overtaken_by) leader resigns.
+    /// The commit index to put in this leader's messages, or zero until it has recovered. It means that everything
+    /// *this view* has proposed up to that index is chosen. That stays true because an
+    /// [overtaken](Paxos::is_overtaken_by) leader resigns.
     pub fn advertised_commit_index(&self) -> Index {
         if self.has_recovered() { self.log.commit_index() } else { Index::ZERO }
     }
 
-    /// The arguments of [`Paxos::set_repair_target`], if this member can give them.
+    /// The view and commit index that a member with an incomplete log needs for [`Paxos::set_repair_target`]. Only a
+    /// leader that has committed its recovered range can provide them.
     pub fn answer_repair(&self) -> Option<(View, Index)> {
         self.has_recovered().then(|| (self.promised, self.log.commit_index()))
     }
 
-    /// Whether this member leads, and a batch that is chosen at `index` proves that a later view exists: the leader has
-    /// another batch there, or none yet (H1). If a later view chose the same batch, all that this one says stays true.
+    /// Whether this member leads, and the fact that this batch is chosen at `index` proves that a later view exists.
+    /// That is the case if the leader has another batch at that index, or none yet (H1). If a later view chose the same
+    /// batch, everything that this leader advertises stays true.
     pub fn is_overtaken_by(&self, index: Index, digest: Digest) -> bool {
-        index > self.log.commit_index() && self.leader().is_some_and(|it| it.digest(index) != Some(digest))
+        index > self.log.commit_index()
+            && self.leader().is_some_and(|leadership| leadership.digest(index) != Some(digest))
     }
 }

@@ -1,4 +1,4 @@
-//! The rules alone, without a replica: three members, majorities, and a window of two.
+//! Tests of the Paxos rules without a replica. They use three members, majority quorums and a window of two.
 
 use super::*;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// The tests keep nothing but the members that have elected a leader.
+/// The only role state in these tests is the set of members that elected the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct TestState;
 
@@ -25,7 +25,7 @@ impl RoleState for TestState {
 }
 
 impl<R: RoleState> Paxos<R> {
-    /// Spares a test the changes that lead to this epoch.
+    /// Jumps to `epoch`, so that a test need not commit the configuration changes that lead to it.
     pub(crate) fn skip_to_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
     }
@@ -62,14 +62,16 @@ pub(crate) struct Voter<R: RoleState = TestState> {
 impl<R: RoleState> Voter<R> {
     pub(crate) fn new(id: u8) -> Self {
         let mut disk = RamDisk::default();
-        journal::format(NodeId(id), DataDirectoryId(1), &configuration()).iter().for_each(|it| drop(disk.perform(it)));
+        journal::format(NodeId(id), DataDirectoryId(1), &configuration())
+            .iter()
+            .for_each(|action| drop(disk.perform(action)));
         Self::open(NodeId(id), disk, |_| {})
     }
 
-    fn open(id: NodeId, mut disk: RamDisk, corruption: fn(&mut Recovered)) -> Self {
+    fn open(id: NodeId, mut disk: RamDisk, corrupt: fn(&mut Recovered)) -> Self {
         let opened = Journal::open(id, configuration().genesis_hash(), JournalOptions::default(), &mut disk);
         let (journal, mut recovered) = opened.unwrap();
-        corruption(&mut recovered);
+        corrupt(&mut recovered);
         let history = ConfigurationHistory::new(configuration());
         let epoch = EpochConfiguration::genesis(configuration());
         let inbox = Inbox::new(&recovered);
@@ -78,11 +80,11 @@ impl<R: RoleState> Voter<R> {
 }
 
 impl Voter {
-    fn restart(self, corruption: fn(&mut Recovered)) -> Self {
-        Self::open(self.paxos.me, self.disk, corruption)
+    fn restart(self, corrupt: fn(&mut Recovered)) -> Self {
+        Self::open(self.paxos.me, self.disk, corrupt)
     }
 
-    /// Runs the disk until `value` may leave.
+    /// Performs disk operations until `value` may be sent.
     fn sync<T>(&mut self, value: AfterSync<T>) -> T {
         let mut queue = SyncQueue::default();
         let mut out = Vec::new();
@@ -106,7 +108,8 @@ impl Voter {
         self.paxos.prepare(&mut self.journal, campaign).unwrap();
     }
 
-    fn send_request(&mut self, other: &mut Voter) -> Outcome {
+    /// Collects the promise of `other` for this candidate, and then tries to become the leader.
+    fn request_promise(&mut self, other: &mut Voter) -> Outcome {
         _ = other.paxos.promise(&mut other.journal, self.paxos.promised);
         let (report, _) = other.paxos.report(self.paxos.promised, Index(1), usize::MAX, |_| false);
         self.collect(other.paxos.me, other.sync(report)).unwrap();
@@ -129,7 +132,7 @@ impl Voter {
         self.paxos.collect(chunk)
     }
 
-    /// Receives this batch as the committed one at index 1.
+    /// Receives `batch(number)` from a peer as the committed batch at index 1.
     fn fetch(&mut self, number: u64) -> Result<(), Diverged> {
         let entries = Vec::from([(Index(1), batch(number))]);
         let message = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
@@ -137,7 +140,7 @@ impl Voter {
         self.paxos.fetch(&mut self.journal, &entries[0])
     }
 
-    /// Receives the news that this batch is chosen at index 1.
+    /// Receives a `Chosen` message for `batch(number)` at index 1.
     fn commit_chosen(&mut self, view: View, number: u64) {
         let message = PeerMessage::Chosen { view, index: Index(1), digest: batch(number).digest() };
         let Content::Chosen(chosen) = self.receive(view.node, message) else { unreachable!() };
@@ -165,15 +168,15 @@ impl Voter {
 fn chosen() -> [Voter; 3] {
     let [mut n0, mut n1, n2] = [0, 1, 2].map(Voter::new);
     n0.campaign(1);
-    assert_eq!(n0.send_request(&mut n1), Outcome::Elected);
+    assert_eq!(n0.request_promise(&mut n1), Outcome::Elected);
     assert_eq!(n0.paxos.leader_mut().copied(), Some(NodeSet::only(NodeId(0)).with(NodeId(1))));
     let mut tally = n0.propose(7);
-    let own = n0.accept(view(1, 0), 7).unwrap();
-    let other = n1.accept(view(1, 0), 7).unwrap();
-    let Proposal { index, digest, .. } = other.proposal();
+    let own_vote = n0.accept(view(1, 0), 7).unwrap();
+    let peer_vote = n1.accept(view(1, 0), 7).unwrap();
+    let Proposal { index, digest, .. } = peer_vote.proposal();
     let stale = PeerMessage::Accepted { view: view(0, 1), index, digest, incarnation: Incarnation(1) };
     let Content::Accepted { vote: stale, .. } = n0.receive(NodeId(1), stale) else { unreachable!() };
-    let counts = [own, own, stale, other].map(|vote| n0.paxos.count(&mut n0.journal, &mut tally, vote));
+    let counts = [own_vote, own_vote, stale, peer_vote].map(|vote| n0.paxos.count(&mut n0.journal, &mut tally, vote));
     assert_eq!(counts.map(|chosen| chosen.is_some()), [false, false, false, true]);
     [n0, n1, n2]
 }
@@ -183,21 +186,21 @@ fn chosen_batch_survives_a_power_loss_and_the_election_of_a_member_without_it() 
     let [_, mut n1, mut n2] = chosen().map(|voter| voter.restart(|_| {}));
     assert_eq!(n1.paxos.promised(), view(1, 0));
     n2.campaign(2);
-    n2.send_request(&mut n1);
+    n2.request_promise(&mut n1);
     assert_eq!(n2.picked(), Some(batch(7)));
 }
 
 #[test]
 fn candidate_waits_for_another_copy_of_a_corrupted_record() {
     let [mut n0, n1, mut n2] = chosen();
-    let mut n1 = n1.restart(|found| {
-        found.entries = Vec::new();
-        found.lost_through = Index(1);
+    let mut n1 = n1.restart(|recovered| {
+        recovered.entries = Vec::new();
+        recovered.lost_through = Index(1);
     });
     assert_eq!(n1.paxos.report_high_water(), None);
     n2.campaign(2);
-    assert_eq!(n2.send_request(&mut n1), Outcome::Wait);
-    n2.send_request(&mut n0);
+    assert_eq!(n2.request_promise(&mut n1), Outcome::Wait);
+    n2.request_promise(&mut n0);
     assert_eq!(n2.picked(), Some(batch(7)));
     n1.fetch(7).unwrap();
     n1.paxos.finish_repair(&mut n1.journal);
@@ -205,7 +208,7 @@ fn candidate_waits_for_another_copy_of_a_corrupted_record() {
 }
 
 #[test]
-fn news_of_a_later_view_commits_no_older_acceptance() {
+fn commit_in_a_later_view_does_not_commit_an_older_acceptance() {
     let [_, mut n1, _] = chosen();
     n1.commit_chosen(view(2, 2), 8);
     for (view, commit_index) in [(view(2, 2), 0), (view(1, 0), 1)] {
@@ -236,7 +239,7 @@ fn acceptance_needs_a_promise() {
 }
 
 #[test]
-fn leader_keeps_to_its_window() {
+fn leader_proposes_only_within_its_window() {
     let [mut n0, ..] = chosen();
     n0.propose(8);
     assert!(n0.paxos.next_slot().is_none());
@@ -254,7 +257,7 @@ fn promise_ends_the_leadership_together_with_its_state() {
 fn leader_proposes_what_it_has_picked() {
     let [_, mut n1, mut n2] = chosen();
     n2.campaign(2);
-    n2.send_request(&mut n1);
+    n2.request_promise(&mut n1);
     n2.propose(8);
 }
 
@@ -266,10 +269,10 @@ fn overtaken_leader_commits_nothing() {
 }
 
 #[test]
-fn member_follows_no_view_of_its_own_that_it_has_not_opened() {
+fn member_ignores_its_own_view_if_it_has_not_campaigned_for_it() {
     let [_, n1, _] = chosen();
-    let verdicts = [view(0, 2), view(2, 1), view(2, 2)].map(|view| n1.paxos.check_view(view));
-    assert_eq!(verdicts, [Err(Ignored::OldView), Err(Ignored::Impostor), Ok(())]);
+    let results = [view(0, 2), view(2, 1), view(2, 2)].map(|view| n1.paxos.check_view(view));
+    assert_eq!(results, [Err(Ignored::OldView), Err(Ignored::Impostor), Ok(())]);
 }
 
 #[test]
@@ -299,10 +302,10 @@ fn candidate_ignores_a_chunk_with_an_entry_outside_its_range() {
 #[test]
 fn header_of_a_committed_record_rules_out_every_other_batch() {
     let [_, n1, _] = chosen();
-    let mut n1 = n1.restart(|found| {
+    let mut n1 = n1.restart(|recovered| {
         let unknown = Unknown { view: view(1, 0), digest: batch(7).digest(), committed: true };
-        found.entries[0].accepted = None;
-        found.entries[0].unknown = Some(unknown);
+        recovered.entries[0].accepted = None;
+        recovered.entries[0].unknown = Some(unknown);
     });
     assert_eq!(n1.fetch(8), Err(Diverged));
     assert_eq!(n1.accept(view(1, 0), 8), Err(Diverged));
@@ -320,12 +323,12 @@ fn only_a_leader_of_the_promised_view_or_a_later_one_bounds_a_loss() {
     }
 }
 
-/// n1 of [`chosen`], after a loss that may hide a newer record than its acceptance.
+/// Returns n1 of [`chosen`], after it may have lost a record that is newer than its acceptance.
 fn in_doubt() -> Voter {
     let [_, n1, _] = chosen();
-    n1.restart(|found| {
-        found.entries[0].certain = false;
-        found.lost_through = Index(1);
+    n1.restart(|recovered| {
+        recovered.entries[0].certain = false;
+        recovered.lost_through = Index(1);
     })
 }
 

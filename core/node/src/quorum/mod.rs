@@ -205,7 +205,7 @@ impl QuorumSystem {
             QuorumRule::AnyOf(sets) => sets.iter().map(|set| set.len()).min().expect("a system has quorums"),
             QuorumRule::Weight { weights, threshold } => {
                 let mut heaviest = weights.clone();
-                heaviest.sort_unstable_by(|one, other| other.cmp(one));
+                heaviest.sort_unstable_by(|left, right| right.cmp(left));
                 let is_quorum = |count: &usize| total(&heaviest[..*count]) >= *threshold;
                 (0..=heaviest.len()).find(is_quorum).expect("all members together are a quorum")
             }
@@ -238,12 +238,15 @@ impl QuorumSystem {
     /// and a Q1 on the other.
     fn disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
         let are_quorums =
-            |(one, other): &(NodeSet, NodeSet)| self.has_phase2_quorum(*one) && self.has_phase1_quorum(*other);
-        let (one, other) =
-            self.voters.subsets().map(|one| (one, self.voters.difference(one))).find(|pair| are_quorums(pair))?;
+            |(phase2, phase1): &(NodeSet, NodeSet)| self.has_phase2_quorum(*phase2) && self.has_phase1_quorum(*phase1);
+        let (phase2, phase1) = self
+            .voters
+            .subsets()
+            .map(|phase2| (phase2, self.voters.difference(phase2)))
+            .find(|pair| are_quorums(pair))?;
         Some((
-            minimal_subset(one, |nodes| self.has_phase2_quorum(nodes)),
-            minimal_subset(other, |nodes| self.has_phase1_quorum(nodes)),
+            minimal_subset(phase2, |nodes| self.has_phase2_quorum(nodes)),
+            minimal_subset(phase1, |nodes| self.has_phase1_quorum(nodes)),
         ))
     }
 }

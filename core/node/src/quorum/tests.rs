@@ -160,14 +160,18 @@ fn a_specification_applies_to_the_members_that_are_not_readers() {
     let set = |ids: &[u8]| ids.iter().copied().map(NodeId).collect::<NodeSet>();
     let system = |text: &str| QuorumSystem::with_readers(&text.parse().unwrap(), members(6), set(&[0, 3]));
     for text in ["majority", "all-in", "fixed:2", "grid:2x2", "weighted:3,1,1,1/q2=4/q1=3", "explicit:q2=1+2/q1=1,2"] {
-        let with = system(text).unwrap();
-        let without = QuorumSystem::new(&text.parse().unwrap(), set(&[1, 2, 4, 5]));
-        let verdict = |it: &QuorumSystem, nodes| (it.has_phase1_quorum(nodes), it.has_phase2_quorum(nodes));
-        let without = without.unwrap();
-        assert!(members(6).subsets().all(|nodes| verdict(&with, nodes) == verdict(&without, nodes)), "{text}");
+        let with_readers = system(text).unwrap();
+        let without_readers = QuorumSystem::new(&text.parse().unwrap(), set(&[1, 2, 4, 5]));
+        let verdict =
+            |quorums: &QuorumSystem, nodes| (quorums.has_phase1_quorum(nodes), quorums.has_phase2_quorum(nodes));
+        let without_readers = without_readers.unwrap();
+        assert!(
+            members(6).subsets().all(|nodes| verdict(&with_readers, nodes) == verdict(&without_readers, nodes)),
+            "{text}"
+        );
     }
-    let advice = system("weighted:1,1,0,1/q2=2/q1=2").unwrap_err().to_string();
-    assert!(advice.ends_with("give n4 role = \"reader\""), "{advice}");
+    let message = system("weighted:1,1,0,1/q2=2/q1=2").unwrap_err().to_string();
+    assert!(message.ends_with("give n4 role = \"reader\""), "{message}");
     assert!(matches!(system("grid:2x3"), Err(QuorumError::Shape { members: 4, .. })));
     assert!(matches!(system("explicit:q2=0+1/q1=1"), Err(QuorumError::NotMember { node: NodeId(0), .. })));
 }

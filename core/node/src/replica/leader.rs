@@ -31,7 +31,7 @@ pub struct Leader {
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
     pub(super) fill_until: Index,
-    /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
+    /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then rejects
     /// commands.
     pub(super) is_disk_stalled: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
@@ -40,19 +40,19 @@ pub struct Leader {
     pub(super) pending_change: Option<Batch>,
     /// The capacities in force at the end of this leader's log. Known once the window is open.
     pub(super) capacities: Capacities,
-    /// Other capacities, to be proposed before any request.
+    /// Changed capacities, to be proposed before any request.
     pub(super) pending_capacities: Option<Capacities>,
-    /// The size of the service's state, which a new voter must have memory for.
+    /// The size of the service's state. A new voter must have enough memory for it.
     pub(super) state_bytes: u64,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
     pub(super) successor: Option<NodeId>,
-    /// Runs once the window is open.
+    /// The source of log time. It starts to run when the window opens.
     pub(super) clock: LogClock,
     /// The commit index when this leader began to issue log time.
     pub(super) timestamp_base_index: Index,
     /// The time of day for the next batches.
     pub(super) time_of_day: Option<ClusterTime>,
-    /// Whether the next batch must report a step of that time.
+    /// Whether the next batch must report that the time of day has jumped.
     pub(super) has_stepped: bool,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
@@ -82,9 +82,9 @@ impl Leader {
     }
 
     /// Samples the commit index, unless the last sample is more recent than `interval`.
-    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Nanos) {
+    pub(super) fn sample_commit_index(&mut self, commit_index: Index, now: Time, interval: Nanos) {
         let [_, last] = self.samples;
-        if last.is_none_or(|(_, at)| now.since(at) >= interval) {
+        if last.is_none_or(|(_, sampled_at)| now.since(sampled_at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
         }
     }
@@ -99,7 +99,7 @@ impl Leader {
         self.samples[0].map(|(committed, _)| committed)
     }
 
-    /// Like [`Self::earlier_commit_index`], but a new leader gives the commit index at its election.
+    /// Like [`Self::earlier_commit_index`], but for a new leader it returns the commit index at its election.
     pub(super) fn oldest_sample(&self) -> Option<Index> {
         self.samples[0].or(self.samples[1]).map(|(committed, _)| committed)
     }
@@ -110,7 +110,7 @@ impl Leader {
     }
 
     /// Raises the field `fill_until` to `until`, if that is higher.
-    pub(super) fn fill_until(&mut self, until: Option<Index>) {
+    pub(super) fn raise_fill_until(&mut self, until: Option<Index>) {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
@@ -120,7 +120,7 @@ impl Leader {
             time: self.clock.timestamp(now),
             view: self.view,
             base_index: self.timestamp_base_index,
-            time_of_day: self.time_of_day.map_or(UnixTime::UNKNOWN, |it| it.time),
+            time_of_day: self.time_of_day.map_or(UnixTime::UNKNOWN, |cluster_time| cluster_time.time),
             has_stepped: core::mem::take(&mut self.has_stepped),
         }
     }
@@ -135,7 +135,7 @@ mod tests {
         let mut leader = Leader::new(View::ZERO, true, Time::ZERO);
         // Each sample uses the time as its commit index, so `expected` shows when the sample was taken.
         for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
-            leader.sample(Index(now), Time(now), Nanos(10));
+            leader.sample_commit_index(Index(now), Time(now), Nanos(10));
             assert_eq!(
                 (leader.earlier_commit_index(), leader.has_samples()),
                 (expected.map(Index), expected.is_some())

@@ -1,6 +1,7 @@
 //! The facts that every part of the replica may read: who this member is, who its peers are, and who leads.
 //!
-//! A part gets `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these facts.
+//! The other parts get `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these
+//! facts.
 
 use super::{election::peer_paces::Paces, identity::links::table::Links, leader::Leader, membership::epochs::Epochs};
 use crate::{
@@ -38,7 +39,7 @@ impl RoleState for ReplicaRoles {
     type Leader = Leader;
 }
 
-/// The role of this member. [`Paxos`] owns it, and alone changes it.
+/// The role of this member. [`Paxos`] owns it, and nothing else changes it.
 pub(crate) type Role = Proposer<ReplicaRoles>;
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
@@ -71,7 +72,7 @@ impl Member {
         self.paxos.configuration().quorums()
     }
 
-    /// The leader to which refused clients are referred, unless it is this member.
+    /// The leader to which rejected clients are referred, unless it is this member.
     pub(super) fn other_leader(&self) -> Option<NodeId> {
         self.followed_leader.filter(|leader| *leader != self.id)
     }
@@ -81,7 +82,7 @@ impl Member {
         self.paxos.highest_chosen() > self.log().commit_index()
     }
 
-    /// Whether this disk has a vote in this epoch.
+    /// Whether this data directory has a vote in this epoch.
     pub fn votes(&self) -> bool {
         self.links.votes()
     }
@@ -110,10 +111,10 @@ impl Member {
         self.is_peer(peer) && self.links.is_known(peer)
     }
 
-    /// The start-up settings of the members, as far as this node knows them.
+    /// The startup options of the members, as far as this node knows them.
     pub fn member_startup_options(&self) -> BTreeMap<NodeId, StartupOptions> {
-        let own_launch = self.options.startup_options.iter().map(|startup_options| (self.id, &**startup_options));
-        own_launch
+        let own_options = self.options.startup_options.iter().map(|startup_options| (self.id, &**startup_options));
+        own_options
             .chain(self.links.member_startup_options())
             .map(|(id, startup_options)| (id, startup_options.clone()))
             .collect()
@@ -192,7 +193,7 @@ impl Member {
     }
 }
 
-/// How long a request to a peer may stay unanswered before it is retried.
+/// How long to wait for a peer's response before a request is retried.
 pub(super) fn retry_interval(options: &Options) -> Nanos {
     options.heartbeat.times(2)
 }

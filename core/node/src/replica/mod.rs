@@ -1,18 +1,20 @@
-//! One replica of a replicated log, as a state machine. [`crate::paxos`] says what may happen, so read it first. This
-//! directory decides when it happens, and to whom it is sent. `docs/internals/protocol.md` describes both.
+//! One replica of a replicated log, as a state machine. [`crate::paxos`] defines what may happen, so read it first.
+//! This directory decides when it happens, and to whom each message is sent. `docs/internals/protocol.md` describes
+//! both.
 //!
 //! | directory | state | purpose |
 //! | --- | --- | --- |
 //! | [`election`] | [`Election`] | failure detection, heartbeats, pre-vote, phase 1, leadership transfer |
-//! | [`replication`] | [`Replication`] | phase 2: whom to ask, retransmissions, delegates |
+//! | [`replication`] | [`Replication`] | phase 2: who gets a proposal, retransmissions, delegates |
 //! | [`flow`] | [`RequestQueue`], [`Forwards`] | admission, forwarding and batching of commands |
 //! | [`reads`] | [`Reads`] | linearizable reads, and leases |
 //! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
 //! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
-//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied disks, forks and diverged states |
+//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied data directories, forks and diverged states |
 //!
-//! A part changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the *handlers*: they
-//! connect the parts, and they alone change the member, and so Paxos. Each is in the directory of its message.
+//! Each of these *parts* changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the
+//! *handlers*. They connect the parts, and only they change the `Member`, which contains the Paxos state. A handler is
+//! in the directory that its message belongs to.
 //!
 //! The files form layers without an import cycle, and the test `tidy` checks that. From the bottom up, they are: the
 //! state that [`Member`] contains, the member and the [`StepContext`], the parts, and this file. The only import that points
@@ -25,7 +27,7 @@
 //!      ^  ^                         |                           |   ^                            |  |
 //!      |  +---- leader heard -------+                           |   +--- a peer promised a ------+  |
 //!      |  +---- higher view, higher promise, timeout -----------+        higher view (renewal)      |
-//!      +------- higher view, no phase 2 quorum answers, disk stalls --------------------------------+
+//!      +------- higher view, no phase 2 quorum replies, disk stalls --------------------------------+
 //! ```
 //!
 //! This module has no clock, thread, socket or file, and does not know what it replicates: batches are bytes that
@@ -87,13 +89,13 @@ pub struct Replica {
     pub(crate) reads: Reads,
     replication: Replication,
     pub(crate) peer_evidence: PeerEvidence,
-    /// When unanswered requests are repeated next.
+    /// When outstanding requests to peers are next retried.
     retry_at: Time,
     /// The last batch that had commands or changed the revision, and when it was executed.
     pub(crate) last_write: (Index, Time),
     execution_delay: ExecutionDelay,
     fault: Option<Fault>,
-    /// Set when this disk must never vote again. The node takes it, and stores its mark.
+    /// Set when this data directory must never vote again. The node takes the reason from here, and stores it on disk.
     pub(crate) retirement: Option<Quarantine>,
 }
 
@@ -162,8 +164,8 @@ impl Replica {
         }
         match *message {
             PeerMessage::Hello(ref hello) => return self.hello_received(context, from, hello),
-            PeerMessage::Refused { nonce, incarnation, why } => {
-                return self.link_rejection_received(context, from, nonce, incarnation, why);
+            PeerMessage::Refused { nonce, incarnation, why: reason } => {
+                return self.link_rejection_received(context, from, nonce, incarnation, reason);
             }
             PeerMessage::Challenge(start) => return challenge_received(context, &self.member, from, start),
             PeerMessage::ChallengeAck(start) => {
@@ -171,11 +173,11 @@ impl Replica {
             }
             _ => {}
         }
-        if let Some(why) = reason_to_ignore(&self.member, from, message) {
-            if why == Ignored::Unverified {
+        if let Some(reason) = reason_to_ignore(&self.member, from, message) {
+            if reason == Ignored::Unverified {
                 self.observe_unverified(context, from, message);
             }
-            return context.ignore(why);
+            return context.ignore(reason);
         }
         if let PeerMessage::HeartbeatAck { view, prefix, .. } = message
             && let Some(leader) = self.member.paxos.leader_mut()
@@ -200,7 +202,7 @@ impl Replica {
 
     /// Whether `message` claims that more is committed, although this member is up to date with a working leader. From
     /// a peer without a vote, such a claim could replace the state, or make elections wait for entries that do not
-    /// exist. If the claim is true, the leader repeats it or falls silent, so nothing is lost by ignoring it.
+    /// exist. If the claim is true, the leader will repeat it or fall silent, so nothing is lost by ignoring it.
     #[cold]
     fn contradicts_leader(&self, now: Time, message: &PeerMessage) -> bool {
         let member = &self.member;
@@ -251,7 +253,6 @@ impl Replica {
 
     /// Handles the messages that carry no evidence for [`crate::paxos`].
     #[inline(always)]
-    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     fn dispatch_other(&mut self, context: &mut StepContext, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
@@ -266,7 +267,9 @@ impl Replica {
             | PeerMessage::Chosen { .. }
             | PeerMessage::Heartbeat { .. }
             | PeerMessage::Entries { .. } => unreachable!("`Received::open` turns these into evidence"),
-            PeerMessage::Progress(seen) => self.peer_evidence.progress_received(context, &self.member, from, *seen),
+            PeerMessage::Progress(sighting) => {
+                self.peer_evidence.progress_received(context, &self.member, from, *sighting)
+            }
             PeerMessage::Launched(startup_options) => self.startup_options_received(context, from, startup_options),
             PeerMessage::Standing(status) => self.status_received(context, from, status),
             PeerMessage::Ping(ping) => self.ping_received(context, from, ping),
@@ -387,7 +390,7 @@ impl Replica {
         if self.replication.wants_to_announce() {
             self.replication.announce_chosen(context, &self.member);
         }
-        if self.reads.wants_confirm(&self.member) {
+        if self.reads.wants_confirming_heartbeat(&self.member) {
             self.send_heartbeat(context);
         }
         if self.reads.wants_high_water(&self.member) {
@@ -402,13 +405,13 @@ impl Replica {
     pub fn wants_iteration(&self, now: Time, expiries: &Expiries) -> bool {
         self.next_proposal(now, expiries).is_some()
             || self.replication.wants_to_announce()
-            || self.reads.wants_confirm(&self.member)
+            || self.reads.wants_confirming_heartbeat(&self.member)
             || self.forwards.wants_to_send(now)
             || self.reads.wants_high_water(&self.member)
             || self.reads.wants_read_index(&self.member)
     }
 
-    /// Stops leading because the node shuts down, and refuses every request that still waits.
+    /// Stops leading because the node shuts down, and rejects every request that still waits.
     pub fn shut_down(&mut self, context: &mut StepContext) {
         if self.member.is_leader_or_candidate() {
             self.become_follower(context, StepDown::Stopping);
@@ -465,10 +468,10 @@ impl Replica {
         self.forwards.audit()
     }
 
-    /// Whether this node has queued, proposed or forwarded `request`, which is a write or a session request. If so, an
-    /// answer will follow. In a slow cluster the oldest reads count too, because no other member would be quicker.
+    /// Whether this node has queued, proposed or forwarded `request`, which is a write or a session request. If so, a
+    /// reply will follow. In a slow cluster the oldest reads count too, because no other member would be faster.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
-        // Anybody may ask, so the search is short.
+        // Any client may send this query, so the search is bounded.
         const READS_SEARCHED: usize = 256;
         let mut reads = self.reads.waiting_for_leader().take(READS_SEARCHED);
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
@@ -497,7 +500,7 @@ impl Replica {
         if !is_higher && leader.is_none() {
             return;
         }
-        // A lease does not keep a member from following a leader that is elected already.
+        // A granted lease blocks a promise to a candidate, but not to a leader that is already elected.
         let keeps_grant = leader.is_some() || context.now >= self.reads.promise_blocked_until(&self.member, view.node);
         assert!(keeps_grant, "keeps_grant: no candidate gets a promise while another leader may hold a lease");
         let ended_role = if is_higher { self.member.paxos.promise(context, view) } else { self.member.paxos.resign() };
@@ -517,7 +520,7 @@ impl Replica {
             .observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
     }
 
-    /// Ends what belonged to the previous view. Called after each promise.
+    /// Drops the state that belonged to the previous view. Called after each promise.
     fn view_changed(&mut self, context: &mut StepContext) {
         self.election.observe_view(self.member.promised());
         self.replication.end_view();
@@ -526,24 +529,26 @@ impl Replica {
         self.reads.view_changed(context);
     }
 
-    fn become_follower(&mut self, context: &mut StepContext, why: StepDown) {
+    fn become_follower(&mut self, context: &mut StepContext, reason: StepDown) {
         let ended_role = self.member.paxos.resign();
-        self.role_ended(context, ended_role, why);
+        self.role_ended(context, ended_role, reason);
     }
 
     /// Cleans up after a role that [`Paxos`] has just ended. This member is a follower now.
-    fn role_ended(&mut self, context: &mut StepContext, ended_role: Role, why: StepDown) {
+    fn role_ended(&mut self, context: &mut StepContext, ended_role: Role, reason: StepDown) {
         let was_leader_or_candidate = matches!(ended_role, Role::Leader(_) | Role::Candidate(_));
         self.catch_up.candidacy_ended();
         match ended_role {
-            Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, why }),
-            Role::Candidate(candidate) => context.emit_event(NodeEvent::SteppedDown { view: candidate.view, why }),
+            Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: reason }),
+            Role::Candidate(candidate) => {
+                context.emit_event(NodeEvent::SteppedDown { view: candidate.view, why: reason })
+            }
             Role::PreCandidate(_) | Role::Follower => {}
         }
         if self.member.followed_leader == Some(self.member.id) {
             self.member.followed_leader = None;
         }
-        // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
+        // A follower or pre-candidate keeps its forwarded commands pending, because its leader may still respond.
         if was_leader_or_candidate {
             self.replication.end_view();
             self.reject_waiting(context);
@@ -558,8 +563,8 @@ impl Replica {
         self.catch_up.election_ended();
     }
 
-    /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
-    /// for which it would relay the leader's answer.
+    /// Rejects all waiting requests of clients and peers: those that this node would serve as the leader, and those for
+    /// which it would relay the leader's response.
     fn reject_waiting(&mut self, context: &mut StepContext) {
         let leader = self.member.other_leader();
         self.requests.reject_all(context, &self.member.options, leader);
@@ -567,8 +572,9 @@ impl Replica {
         self.reads.reject_all(context, leader);
     }
 
-    fn retire(&mut self, why: Quarantine) {
-        self.retirement.get_or_insert(why);
+    /// Quarantines this data directory, so that it never votes again. The first reason is kept.
+    fn retire(&mut self, reason: Quarantine) {
+        self.retirement.get_or_insert(reason);
     }
 
     fn stop_with_fault(&mut self, fault: Fault) {
@@ -577,7 +583,7 @@ impl Replica {
 }
 
 fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
-    // Members exchange their start-up settings even before the cluster is bootstrapped.
+    // Members exchange their startup options even before the cluster is bootstrapped.
     if !member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
         Some(Ignored::NotRunning)
     } else if !member.links.is_known(from) {

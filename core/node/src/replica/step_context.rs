@@ -32,8 +32,8 @@ impl StepContext<'_> {
     }
 
     /// Reports that an input was ignored, and why.
-    pub fn ignore(&mut self, why: Ignored) {
-        self.emit_event(NodeEvent::Ignored(why));
+    pub fn ignore(&mut self, reason: Ignored) {
+        self.emit_event(NodeEvent::Ignored(reason));
     }
 
     /// If `is_reached` is true, reports that `limit` was reached. Returns `is_reached`.
@@ -82,7 +82,7 @@ impl Recorder for StepContext<'_> {
 /// An action that waits until the earlier journal records are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send a message that vouches for durable state.
+    /// Send a message that promises or reports durable state.
     Send {
         to: NodeId,
         /// Boxed to keep `Effect` small, because acceptances are far more frequent.
@@ -136,7 +136,7 @@ pub(super) fn is_backlogged(context: &mut StepContext, member: &Member) -> bool 
     context.at_limit(Limit::DiskBacklogBytes, context.journal.backlog() > member.options.limits.disk_backlog_bytes)
 }
 
-/// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
+/// Replies to a client's command whose only result is success or a rejection, such as a request for a transfer.
 pub(crate) fn respond(
     context: &mut StepContext,
     (connection, tag): (ConnectionId, u64),

@@ -1,4 +1,4 @@
-//! The replica's timers. Each deadline belongs to the part that sets it.
+//! The replica's timers. Each deadline is stored in the part of the replica that sets it.
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
@@ -11,14 +11,14 @@ const QUIET_MIN: Nanos = Nanos::secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timer {
-    /// Retries unanswered requests.
+    /// Retries outstanding requests.
     Retry,
     /// Resends a batch to more peers if it was first sent only to a delegate or to one quorum, and was not chosen in
     /// time.
     Overdue,
     /// Sends the leader's next heartbeat.
     Heartbeat,
-    /// The election timeout: starts a pre-vote, or ends an unsuccessful candidacy.
+    /// The election timeout: starts a pre-vote, or gives up an unsuccessful candidacy.
     Election,
 }
 
@@ -55,15 +55,15 @@ impl Replica {
         }
     }
 
-    /// Retries every kind of unanswered request.
+    /// Retries every kind of outstanding request, and does the other periodic work.
     fn retry(&mut self, context: &mut StepContext) {
-        let late = context.now.since(self.retry_at);
+        let lateness = context.now.since(self.retry_at);
         self.retry_at = context.now + self.member.retry_interval();
         self.peer_evidence.retry_hello(context, &self.member);
         self.peer_evidence.retry_challenges(context, &self.member);
         self.peer_evidence.report_forks(context);
         if self.member.is_running() {
-            self.measure_pace(context, late);
+            self.measure_pace(context, lateness);
             self.record_last_write(context);
             self.retry_promises(context);
             self.retry_late(context);
@@ -85,9 +85,10 @@ impl Replica {
         }
     }
 
-    /// Records the commit index of a quiet log. Otherwise a member that crashes, and then finds no leader, would leave
-    /// the last write out of its backups. A busy log needs no extra sync for this, and an idle tick is not worth one.
-    /// A [replay](crate::node::replay) is checked only up to this record, so a member that checks it waits less.
+    /// Writes the commit index to the journal once the log is quiet. Otherwise a member that crashes, and then finds no
+    /// leader, would leave the last write out of its backups. A busy log needs no extra sync for this, and an idle tick
+    /// is not worth one. A [replay](crate::node::replay) is checked only up to this record, so a member that checks
+    /// replays writes the record sooner.
     fn record_last_write(&mut self, context: &mut StepContext) {
         let (index, executed_at) = self.last_write;
         let quiet_for = context.now.since(executed_at);

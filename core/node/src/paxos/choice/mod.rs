@@ -1,28 +1,28 @@
-//! Value selection in phase 1: what a new leader must propose at each index, given the answers of a phase 1 quorum.
+//! Value selection in phase 1: what a new leader must propose at each index, given the replies of a phase 1 quorum.
 //!
-//! The rule for an index k is the one of *Paxos Made Simple* (P2c), extended to flexible quorums and to answers of
+//! The rule for an index k is that of *Paxos Made Simple* (P2c), extended to flexible quorums and to replies from
 //! members that have lost data:
-//! 1. If an answer reports k as committed, that batch is the decision.
-//! 2. An `unknown(w, digest)` (a record of which only the header survived) counts as `accepted(w, batch)` if any answer
+//! 1. If a reply reports k as committed, that batch is the decision.
+//! 2. An `unknown(w, digest)` (a record of which only the header survived) counts as `accepted(w, batch)` if any reply
 //!    holds a batch with that digest.
-//! 3. Let u be the highest view in which any answer accepted something at k. Let M be the members that might hide an
-//!    acceptance in a view above u: those that have not answered, those that cannot identify every lost record, those
+//! 3. Let u be the highest view in which any reply has an acceptance at k. Let M be the members that might hide an
+//!    acceptance in a view above u: those that have not replied, those that cannot identify every lost record, those
 //!    with an `unknown` above u, and those that have compacted k away and so no longer report what they accepted there.
-//!    - If M contains a phase 2 quorum, a batch may have been chosen in a view above u without any answer showing it.
+//!    - If M contains a phase 2 quorum, a batch may have been chosen in a view above u without any reply showing it.
 //!      The candidate must wait.
 //!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's view, because every member
 //!      outside M has promised. Propose the batch that was accepted in u. If a batch was chosen in u or in a lower
 //!      view, it is the same batch, by induction over the views from that view up to u. Propose a no-op only if no
-//!      answer has an acceptance and no member has compacted k away.
+//!      reply has an acceptance and no member has compacted k away.
 //!    - If a member has compacted k away, then k is committed. In that case the candidate needs a snapshot if the other
 //!      members report no acceptance, or if M contains a phase 2 quorum.
-//! 4. An answer may know only the digest of the *committed* batch, from a header or a recent compaction. Then no other
-//!    batch may be picked. If no answer holds that one, the candidate waits or installs a snapshot.
+//! 4. A reply may contain only the digest of the *committed* batch, from a header or a recent compaction. Then no other
+//!    batch may be picked. If no reply holds that batch, the candidate waits or installs a snapshot.
 //!
 //! If k was known to be chosen when the candidacy began, then the batch accepted in u is the chosen batch.
 //! Proof: when the candidacy began, some phase 2 quorum A had durably accepted a batch b at k in one view v.
 //! - If v is above the candidate's view, all members of A had promised v before the candidate sent its `Prepare`, so
-//!   none of them answers. Then A lies within M, and the candidate waits. (v cannot be the candidate's own view,
+//!   none of them replies. Then A lies within M, and the candidate waits. (v cannot be the candidate's own view,
 //!   because that view is used for only one candidacy, and nothing was proposed in it before the candidacy began.)
 //! - Otherwise take any member of A outside M. It accepted (v, b) before it promised, has not compacted k away, and can
 //!   identify everything it lost. So it reports an acceptance in v or above, or an `unknown` in a view from v to u.
@@ -32,8 +32,8 @@
 //! the candidacy: otherwise A might have accepted above the candidate's view *after* some of its members had promised.
 //! Deciding k in this way matters because members that have compacted k away no longer vote for it.
 //!
-//! Answers may be of different ages. A promise is binding as soon as it is given, so no acceptance in a lower view
-//! follows an answer. A later answer that reports an index as committed only confirms the decision.
+//! The replies may be of different ages. A promise is binding as soon as it is given, so a member accepts nothing in a
+//! lower view after it has replied. A later reply that reports an index as committed only confirms the decision.
 //!
 //! # Omitted batches
 //! A promise may carry only a batch's digest. The rule needs only views and digests, so the decision is the same. The
@@ -47,8 +47,8 @@
 //! installs a snapshot. This condition applies only where it can help. Two majorities of four members share two of
 //! them, so one honest disk remains. Two majorities of three may share only one.
 //!
-//! There is one exception. If all members have answered and none can send a snapshot of k, then waiting reveals nothing
-//! more, and rule 3 alone applies. Otherwise one damaged disk would stop a cluster of two members permanently.
+//! There is one exception. If all members have replied and none can send a snapshot of k, then waiting reveals nothing
+//! more, and rule 3 alone applies. Otherwise one corrupted disk would stop a cluster of two members permanently.
 
 use crate::{
     batch::Batch,
@@ -59,7 +59,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// The complete answer of one member to `Prepare`, collected from its chunks.
+/// The complete reply of one member to `Prepare`, collected from its chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PromiseReply {
     /// The chunks that have arrived so far cover all of the member's entries below this index.
@@ -72,7 +72,7 @@ pub struct PromiseReply {
     pub commit_index: Index,
     /// Up to this index, the member may have lost records that it cannot identify.
     pub lost_through: Index,
-    /// Whether the member has asked for a snapshot after it sent this answer. That shows that the member has lost its
+    /// Whether the member has requested a snapshot after it sent this reply. That shows that the member has lost its
     /// state, so it has no snapshot to send.
     pub has_lost_state: bool,
     pub entries: BTreeMap<Index, PromiseEntry>,
@@ -81,7 +81,7 @@ pub struct PromiseReply {
 }
 
 impl PromiseReply {
-    /// Adds the chunk that begins where the previous one has ended.
+    /// Adds the next chunk, which must begin where the previous one ended.
     pub(super) fn add(&mut self, chunk: Promise) -> Result<(), Ignored> {
         if self.complete || chunk.from != self.covered {
             return Err(Ignored::Duplicate);
@@ -111,7 +111,7 @@ pub enum Decision {
     Install(NodeId),
     /// The batch with this digest is decided, and only these members have it.
     Fetch(Digest, NodeSet),
-    /// The answers so far are not enough to decide.
+    /// The replies so far are not enough to decide.
     Wait,
 }
 
@@ -130,7 +130,7 @@ impl Decision {
 pub enum RequiredReports {
     /// At least one member of each phase 2 quorum must report. That is sufficient if no disk has ignored a sync.
     OneOfEachPhase2Quorum,
-    /// A phase 1 quorum must report. That tolerates disks that ignore syncs. If all members have answered and none can
+    /// A phase 1 quorum must report. That tolerates disks that ignore syncs. If all members have replied and none can
     /// send a snapshot, [`Self::OneOfEachPhase2Quorum`] applies instead.
     Phase1Quorum,
 }
@@ -151,8 +151,8 @@ impl RequiredReports {
     }
 }
 
-/// Decides index `k` from the complete answers. Everything up to `known_chosen` was chosen before `Prepare` was sent.
-/// An answer may carry only the digest of a batch; `fetched` is the batch for `k` if the candidate has fetched it.
+/// Decides index `k` from the complete replies. Everything up to `known_chosen` was chosen before `Prepare` was sent. A
+/// reply may carry only the digest of a batch; `fetched` is the batch for `k` if the candidate has fetched it.
 pub fn pick(
     k: Index,
     quorums: &QuorumSystem,
@@ -161,10 +161,10 @@ pub fn pick(
     replies: &BTreeMap<NodeId, PromiseReply>,
     fetched: Option<&Batch>,
 ) -> Decision {
-    let complete_responses =
-        || replies.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
+    let complete_replies =
+        || replies.iter().filter(|(node, reply)| reply.complete && quorums.members().contains(**node));
     let entries: Vec<(NodeId, &PromiseEntry)> =
-        complete_responses().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
+        complete_replies().filter_map(|(node, reply)| Some((*node, reply.entries.get(&k)?))).collect();
     let holders = |digest| -> NodeSet {
         let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, accepted)| accepted == digest);
         entries.iter().filter(|(_, entry)| holds(entry)).map(|(node, _)| *node).collect()
@@ -188,29 +188,30 @@ pub fn pick(
         }
     }
     // Rule 2.
-    let revealed =
-        entries.iter().filter_map(|(_, entry)| entry.unknown.and_then(|u| Some((u.view, digest_if_held(u.digest)?))));
+    let revealed = entries.iter().filter_map(|(_, entry)| {
+        entry.unknown.and_then(|unknown| Some((unknown.view, digest_if_held(unknown.digest)?)))
+    });
     let accepted = entries.iter().filter_map(|(_, entry)| entry.acceptance());
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
     let silent = silent_members(quorums, replies);
     let mut hiding = silent;
-    for (node, answer) in complete_responses() {
-        let entry = answer.entries.get(&k);
-        let may_have_lost_record = k <= answer.lost_through && !entry.is_some_and(|entry| entry.certain);
+    for (node, reply) in complete_replies() {
+        let entry = reply.entries.get(&k);
+        let may_have_lost_record = k <= reply.lost_through && !entry.is_some_and(|entry| entry.certain);
         let has_newer_unknown =
             entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
-        if may_have_lost_record || has_newer_unknown || k <= answer.compacted_through {
+        if may_have_lost_record || has_newer_unknown || k <= reply.compacted_through {
             hiding = hiding.with(*node);
         }
     }
     // An index that any member reports as committed is chosen. It is never filled with a no-op.
-    let is_chosen = complete_responses().any(|(_, answer)| k <= answer.commit_index);
-    let compacted_by = complete_responses().find(|(_, answer)| k <= answer.compacted_through).map(|(node, _)| *node);
+    let is_chosen = complete_replies().any(|(_, reply)| k <= reply.commit_index);
+    let compacted_by = complete_replies().find(|(_, reply)| k <= reply.compacted_through).map(|(node, _)| *node);
     // Rule 4.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
-    let can_install = complete_responses().any(|(_, answer)| k <= answer.compacted_through && !answer.has_lost_state);
+    let can_install = complete_replies().any(|(_, reply)| k <= reply.compacted_through && !reply.has_lost_state);
     let may_be_hidden = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
     match highest {
         _ if may_be_hidden => compacted_by.map_or(Decision::Wait, Decision::Install),
@@ -221,8 +222,8 @@ pub fn pick(
     }
 }
 
-/// Whether the answers prove that nothing is chosen above the highest index that they report. Only members that did not
-/// answer, or know no bound of their lost records, could hide something there.
+/// Whether the replies prove that nothing is chosen above the highest index that they report. Only members that did not
+/// reply, or that know no bound for their lost records, could hide something there.
 pub fn rules_out_later_entries(
     quorums: &QuorumSystem,
     required: RequiredReports,
@@ -230,7 +231,7 @@ pub fn rules_out_later_entries(
 ) -> bool {
     let fully_reported: NodeSet = replies
         .iter()
-        .filter(|(_, answer)| answer.complete && answer.lost_through <= answer.end.minus(1))
+        .filter(|(_, reply)| reply.complete && reply.lost_through <= reply.end.minus(1))
         .map(|(node, _)| *node)
         .collect();
     required.are_present(
@@ -240,9 +241,9 @@ pub fn rules_out_later_entries(
     )
 }
 
-/// The voters without a complete answer. A reader is in no quorum, so no election waits for it.
+/// The voters without a complete reply. A reader (a non-voting member) is in no quorum, so no election waits for it.
 fn silent_members(quorums: &QuorumSystem, replies: &BTreeMap<NodeId, PromiseReply>) -> NodeSet {
-    quorums.voters().difference(replies.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
+    quorums.voters().difference(replies.iter().filter(|(_, reply)| reply.complete).map(|(node, _)| *node).collect())
 }
 
 #[cfg(test)]

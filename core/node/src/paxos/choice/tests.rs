@@ -23,8 +23,8 @@ fn empty() -> PromiseReply {
     PromiseReply { complete: true, ..PromiseReply::default() }
 }
 
-/// An answer with an entry at `K`, which `fill` populates.
-fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> PromiseReply {
+/// A reply with an entry at `K`, which `fill` populates.
+fn reply_with_entry(fill: impl FnOnce(&mut PromiseEntry)) -> PromiseReply {
     let mut entry =
         PromiseEntry { index: K, accepted: None, omitted: None, committed: false, unknown: None, certain: false };
     fill(&mut entry);
@@ -32,12 +32,14 @@ fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> PromiseReply {
 }
 
 fn accepted(round: u64) -> PromiseReply {
-    answer(|entry| entry.accepted = Some((view(round), batch(round))))
+    reply_with_entry(|entry| entry.accepted = Some((view(round), batch(round))))
 }
 
-/// An answer with an unreadable record. Its header has the view of `round` and the digest of `batch(batch_round)`.
+/// A reply with an unreadable record. Its header has the view of `round` and the digest of `batch(batch_round)`.
 fn unknown(round: u64, batch_round: u64, committed: bool) -> PromiseReply {
-    answer(|entry| entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed }))
+    reply_with_entry(|entry| {
+        entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed })
+    })
 }
 
 fn by_member<const N: usize>(replies: [PromiseReply; N]) -> BTreeMap<NodeId, PromiseReply> {
@@ -52,7 +54,7 @@ fn decision<const N: usize>(replies: [PromiseReply; N]) -> Decision {
 fn committed_batch_wins_or_else_the_batch_of_the_highest_view() {
     assert_eq!(decision([empty(), empty()]), Decision::Propose(Batch::noop()));
     assert_eq!(decision([accepted(2), accepted(1)]), Decision::Propose(batch(2)));
-    let committed = answer(|entry| {
+    let committed = reply_with_entry(|entry| {
         entry.accepted = Some((view(1), batch(1)));
         entry.committed = true;
     });
@@ -90,7 +92,7 @@ fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
         (unknown(2, 3, false), Decision::Propose(batch(2))),
         (PromiseReply { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
         (
-            PromiseReply { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) },
+            PromiseReply { lost_through: Index::MAX, ..reply_with_entry(|entry| entry.certain = true) },
             Decision::Propose(batch(2)),
         ),
         (PromiseReply { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
@@ -110,7 +112,8 @@ fn unreadable_record_counts_if_another_member_holds_its_batch() {
 
 #[test]
 fn omitted_batch_is_fetched_from_its_holders() {
-    let replies = by_member([accepted(1), answer(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
+    let replies =
+        by_member([accepted(1), reply_with_entry(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
     let with_fetched = |round| pick(K, &quorums(), Phase1Quorum, Index::ZERO, &replies, Some(&batch(round)));
     assert_eq!(with_fetched(3), Decision::Fetch(batch(2).digest(), NodeSet::only(NodeId(1))));
     assert_eq!(with_fetched(2), Decision::Propose(batch(2)));
@@ -131,7 +134,7 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
 }
 
 #[test]
-fn one_intact_member_of_two_suffices_if_both_have_answered() {
+fn one_intact_member_of_two_suffices_if_both_have_replied() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
     let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
     assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));
@@ -144,7 +147,7 @@ fn one_intact_member_of_two_suffices_if_both_have_answered() {
 }
 
 #[test]
-fn a_silent_reader_holds_up_no_election() {
+fn a_silent_reader_does_not_delay_an_election() {
     let members = (0..3).map(NodeId).collect();
     let reader = NodeSet::default().with(NodeId(2));
     let quorums = QuorumSystem::with_readers(&QuorumSpec::Majority, members, reader).unwrap();
@@ -154,7 +157,7 @@ fn a_silent_reader_holds_up_no_election() {
 }
 
 #[test]
-fn response_skips_no_chunk_and_keeps_the_doubts_of_each() {
+fn reply_skips_no_chunk_and_keeps_the_losses_that_each_reports() {
     let chunk = |from, compacted_through, lost_through| Promise {
         view: view(1),
         from: Index(from),
@@ -165,9 +168,9 @@ fn response_skips_no_chunk_and_keeps_the_doubts_of_each() {
         lost_through: Index(lost_through),
         entries: Vec::new(),
     };
-    let mut answer = PromiseReply { covered: Index(1), ..PromiseReply::default() };
+    let mut reply = PromiseReply { covered: Index(1), ..PromiseReply::default() };
     // The member repairs and compacts its log between the two chunks.
-    let results = [chunk(3, 4, 0), chunk(1, 0, 2), chunk(3, 4, 0)].map(|chunk| answer.add(chunk));
+    let results = [chunk(3, 4, 0), chunk(1, 0, 2), chunk(3, 4, 0)].map(|chunk| reply.add(chunk));
     assert_eq!(results, [Err(Ignored::Duplicate), Ok(()), Ok(())]);
-    assert_eq!((answer.complete, answer.compacted_through, answer.lost_through), (true, Index(4), Index(2)));
+    assert_eq!((reply.complete, reply.compacted_through, reply.lost_through), (true, Index(4), Index(2)));
 }

@@ -1,4 +1,4 @@
-//! When a member takes a snapshot, and how far it then compacts its log.
+//! Decides when a member takes a snapshot, and how far it then compacts its log.
 
 use super::{CatchUp, retention::SILENCE_TIMEOUTS};
 use crate::{
@@ -11,11 +11,12 @@ use crate::{
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compaction {
-    /// When a client last asked for a block.
+    /// When a client last requested a block of the snapshot.
     client_served_at: Option<Time>,
-    /// The copies that clients have begun and not finished. A miscount only delays a backup, or restarts one.
+    /// The number of snapshot downloads that clients have begun and not finished. A wrong count is harmless: at worst
+    /// it delays or restarts a backup.
     client_copies: u32,
-    /// When a peer last asked for an evicted batch.
+    /// When a peer last requested an evicted batch.
     pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     requested_index: Index,
@@ -43,7 +44,7 @@ impl CatchUp {
         self.compaction.client_served_at = Some(now);
     }
 
-    /// Records that a client has got the last block.
+    /// Records that a client has received the last block of the snapshot.
     pub fn unpin_snapshot(&mut self) {
         self.compaction.client_copies = self.compaction.client_copies.saturating_sub(1);
     }
@@ -61,7 +62,8 @@ impl CatchUp {
                 || self.needs_disk_space(context, member, applied))
     }
 
-    /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
+    /// Whether the log has used half of its disk space. While a peer or a client is copying the current snapshot, the
+    /// threshold is all of the space.
     fn needs_disk_space(&self, context: &StepContext, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
         let is_copied = self.is_pinned(member) || self.is_client_copying(member, context.now);
@@ -69,7 +71,8 @@ impl CatchUp {
             && context.journal.can_shorten_log(applied)
     }
 
-    /// Whether the snapshot and the log are kept for a peer.
+    /// Whether the snapshot and the log are being retained for a peer that is catching up. That ends once the extra log
+    /// entries no longer fit into the spare memory.
     fn is_pinned(&self, member: &Member) -> bool {
         self.retention.has_pin()
             && member.log().len().saturating_sub(member.options.length) < spare_bytes(member) / ENTRY_BYTES
@@ -108,7 +111,8 @@ impl CatchUp {
             && log_growth >= self.deferred_growth(member, now, next_snapshot_bytes);
         let by_request = snapshot_index < self.compaction.requested_index && self.compaction.requested_index <= applied;
         let is_needed = by_request || snapshot_index < member.log().base();
-        // Repairs and backups wait for the blocks of an intact snapshot, but not for the log.
+        // While a peer is catching up, keep the intact snapshot. A snapshot that a repair or a backup needs is
+        // postponed only while the peer fetches blocks, not while it fetches the log after them.
         if snapshot_bytes > 0 && self.is_pinned(member) && (self.retention.is_sending_blocks() || !is_needed) {
             return false;
         }
@@ -140,15 +144,16 @@ impl CatchUp {
         entries >= member.options.length || bytes >= member.options.length_bytes
     }
 
-    /// The entries and bytes of the log, without those that were kept only for a peer.
+    /// The number of entries and bytes in the log, excluding those that were retained only for a peer.
     pub fn log_usage(&self, member: &Member) -> (u64, u64) {
         let (entries, bytes) = self.retention.exempt;
         (member.log().len().saturating_sub(entries), member.log().bytes().saturating_sub(bytes))
     }
 
-    /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
-    /// if there is room, and so are those that a peer is about to fetch. A peer slightly behind then needs no whole
-    /// state. Evicted batches are not kept, because the snapshot has replaced the journal segments that held them.
+    /// Records that everything up to `index` is in a durable snapshot, and schedules the compaction. Unless the log is
+    /// half full, it keeps the entries since the previous snapshot and those that a peer is about to fetch, so that a
+    /// peer which is slightly behind does not need a snapshot. Evicted batches are not kept, because the snapshot has
+    /// replaced the journal segments that held them.
     pub fn compact_to(&mut self, member: &Member, index: Index) {
         self.compaction.bytes_added_at_durable = self.compaction.bytes_added_at_latest;
         let previous_snapshot_index = core::mem::replace(&mut self.compaction.durable_index, index);
@@ -167,7 +172,7 @@ impl CatchUp {
         index <= *durable_index
     }
 
-    /// Whether entries wait to be removed.
+    /// Whether a scheduled compaction still has entries to remove.
     pub fn wants_compaction(&self, member: &Member) -> bool {
         member.log().base() < self.compaction.compact_to
     }
@@ -178,7 +183,8 @@ impl Replica {
     pub fn compact(&mut self, context: &mut StepContext) {
         let entries = self.member.log().len();
         let bytes = self.member.log().bytes();
-        // The receiver fetches the same long log, and may lead next.
+        // Entries that are retained for a snapshot transfer do not count towards the limit of the log. That also
+        // applies to the receiver of the snapshot, because it fetches the same long log and may become the next leader.
         if self.catch_up.is_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
             self.catch_up.retention.exempt = (
                 entries.saturating_sub(self.member.options.length / 2),
@@ -196,10 +202,12 @@ impl Replica {
     }
 }
 
-/// Whether the batches from the first missing one to a proposal at `index` may not fit on the disk. The gap
-/// must then be closed first: until then, no snapshot could drop the proposal's segment or a later one.
+/// Whether the missing batches below a proposal at `index` might not fit on the disk. If so, the member must close the
+/// gap before it accepts the proposal, because until then no snapshot could free the journal segment of that proposal
+/// or any later segment.
 ///
-/// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
+/// Waiting does not block progress: the leader repeats its lowest unchosen proposal, and all batches below that
+/// proposal can be fetched.
 #[inline]
 pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
     let has_gap = member.paxos.known_commit_index() > member.commit_index();
@@ -208,23 +216,24 @@ pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
     member.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
 }
 
-/// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
-/// closed. If no room is left, only a peer's snapshot can free the disk.
+/// How many bytes of fetched batches fit on the disk. Acceptances beyond a large gap keep all later journal segments in
+/// use until the gap is closed. If no space is left, only a peer's snapshot can free some.
 pub(super) fn capacity_for_gap(context: &StepContext, member: &Member) -> usize {
-    let room =
+    let free_bytes =
         if is_gap_too_large(member, member.log().last()) { context.journal.free_log_capacity() } else { u64::MAX };
-    let can_make_room = context.journal.can_shorten_log(member.commit_index());
-    usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
+    let can_free_space = context.journal.can_shorten_log(member.commit_index());
+    usize::try_from(free_bytes).unwrap_or(usize::MAX).max(can_free_space.into())
 }
 
-/// The memory for a second copy of the state. It is free while no snapshot is taken or received.
+/// The memory that is reserved for a second copy of the state. It is unused while no snapshot is being taken or
+/// received.
 pub(super) fn spare_bytes(member: &Member) -> u64 {
     member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
 }
 
-/// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
-pub(super) fn is_recent(member: &Member, at: Option<Time>, now: Time) -> bool {
-    at.is_some_and(|at| now.since(at) < member.timeout().times(SILENCE_TIMEOUTS))
+/// Whether a transfer still counts as in progress. `requested_at` is the time of its latest request.
+pub(super) fn is_recent(member: &Member, requested_at: Option<Time>, now: Time) -> bool {
+    requested_at.is_some_and(|requested_at| now.since(requested_at) < member.timeout().times(SILENCE_TIMEOUTS))
 }
 
 fn is_log_half_full(member: &Member) -> bool {

@@ -1,13 +1,14 @@
-//! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer asks for them.
+//! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer requests them.
 //!
 //! Between two snapshots, the log can grow as large as the state. When the log's memory exceeds
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
 //! their digests and their locations in the journal.
 //!
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
-//! cannot evict them. It goes on voting, and *spills* them: they stay in the journal only, and are read back when they
-//! can be executed. A start reads all of them into memory, so they must fit into the memory that is reserved for a
-//! second copy of the state. Beyond that, the follower stops accepting new batches, and fetches them later.
+//! cannot evict them. It continues to vote, and *spills* those batches: they are kept only in the journal, and are read
+//! back when they can be executed. A restart reads all of them into memory, so they must fit into the memory that is
+//! reserved for a second copy of the state. Beyond that limit, the follower stops accepting new batches, and fetches
+//! them later.
 //!
 //! # Why it is safe
 //! A batch is evicted only if it is committed, executed and durable, so only peers still need it. Every decision about
@@ -15,8 +16,8 @@
 //! nothing. A batch that is read back must match its digest. Because the batch is committed, it is valid in any view
 //! and at any later time.
 //!
-//! There is one exception: a node that starts with a damaged snapshot evicts batches without executing them. That node
-//! then installs a snapshot only if the snapshot covers the evicted batches.
+//! There is one exception: a node that starts with a corrupted snapshot evicts batches without executing them. That
+//! node then installs a snapshot only if the snapshot covers the evicted batches.
 //!
 //! A batch is spilled only if it is durable and its index is chosen. Promises report it as before, and a candidate gets
 //! its bytes from the disk. A leader spills nothing, and has every batch in memory before it proposes it.
@@ -24,9 +25,9 @@
 //! It is also safe for a follower to stop accepting, because a proposal that it drops is like a lost message.
 //!
 //! # Why it is live
-//! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
-//! covers the batch, and compacts the log. The peer's next request then gets that snapshot. An unreadable spilled batch
-//! is fetched, and read again with each retry.
+//! A peer retries a request that gets no response. If an evicted batch is unreadable, this replica takes a snapshot
+//! that covers the batch, and compacts the log. The peer's next request then gets that snapshot. If a spilled batch is
+//! unreadable, the replica fetches it from a peer, and also tries the disk again with each retry.
 //!
 //! A follower that stops accepting proposals still fetches committed entries. If the leader needs that follower's vote,
 //! the leader's commit index stops advancing. So the follower can catch up, and then accepts the retransmitted
@@ -59,17 +60,17 @@ pub(crate) struct PendingRead {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BatchRequest {
-    /// `Fetch`, with its nonce and its number of pieces.
+    /// A `Fetch`, with its nonce and its number of chunks.
     Fetch((Incarnation, u64), u8),
-    /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
+    /// A candidate's `BatchesAsk`, which requests batches that were omitted from promises.
     Omitted,
     /// This replica reads its spilled batches back.
     Reload,
 }
 
 impl CatchUp {
-    /// Whether the commit of `index` waits until a lost state is replaced. Batches below the commit index could not be
-    /// spilled.
+    /// Whether the commit of `index` is postponed until a snapshot has replaced this member's lost state. The log's
+    /// memory is full, and a batch below the commit index could no longer be spilled.
     pub(crate) fn defers_commit(&self, member: &Member, index: Index) -> bool {
         member.paxos.has_lost_state()
             && self.is_snapshot_arriving()
@@ -77,7 +78,7 @@ impl CatchUp {
             && index == member.commit_index().next()
     }
 
-    /// Whether the batch after the commit index comes from this replica's own disk.
+    /// Whether the batch after the commit index can be read from this replica's own disk, instead of being fetched.
     pub(super) fn can_reload(&self, member: &Member) -> bool {
         is_committed_on_disk(member, member.commit_index().next())
             && !member.paxos.has_lost_state()
@@ -93,18 +94,19 @@ impl CatchUp {
         }
     }
 
-    /// How far above the last entry a proposal may be. A snapshot closes even a long gap, whose blank entries use the
-    /// memory that `length` reserves.
+    /// How far above the last log entry a proposal may be. The limit is higher while a snapshot is arriving, because
+    /// the snapshot closes even a long gap. The empty entries of the gap use the memory that the option `length`
+    /// reserves.
     #[inline]
     pub(crate) fn gap_max(&self, member: &Member) -> usize {
-        let room =
+        let free_entries =
             if self.is_snapshot_arriving() { member.options.length.saturating_sub(member.log().len()) } else { 0 };
-        member.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
+        member.options.limits.log_gap_entries.max(free_entries.min(GAP_MAX) as usize)
     }
 
-    /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
-    /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
-    /// may not know yet. The disk sets a limit too.
+    /// Whether this member should drop a proposal at `index`, because it can neither hold the batch nor execute it
+    /// soon. The check always allows a distance of two windows above the commit index: one for proposals in flight, and
+    /// one for commits that an up-to-date follower may not know about yet. The free disk space is a second limit.
     #[inline]
     pub(crate) fn is_too_far_behind(&self, context: &StepContext, member: &Member, index: Index) -> bool {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
@@ -118,7 +120,7 @@ impl CatchUp {
         self.evicted_reads.iter().any(|read| read.peer == peer)
     }
 
-    /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
+    /// Starts to read evicted batches from `first` to at most `last`, to respond to a request of `peer`.
     pub(super) fn read_evicted(
         &mut self,
         context: &mut StepContext,
@@ -143,7 +145,7 @@ impl CatchUp {
         let evicted = indexes.map_while(|index| member.log().on_disk(index));
         match context.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, context.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
-            // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
+            // A snapshot that is just being completed has replaced these batches in the journal. The peer will retry.
             None => context.ignore(Ignored::NotRunning),
         }
     }
@@ -172,17 +174,18 @@ impl Replica {
             let durable = context.journal.locations_from(self.member.log().last_spilled().next());
             durable
                 .take_while(|(index, _)| *index <= chosen)
-                .for_each(|(index, at)| self.member.paxos.storage().spill(index, at));
+                .for_each(|(index, location)| self.member.paxos.storage().spill(index, location));
         }
     }
 
-    fn reloaded(&mut self, context: &mut StepContext, batches: &[(Index, Batch)]) {
+    /// Handles spilled batches that the disk has read back.
+    fn batches_reloaded(&mut self, context: &mut StepContext, batches: &[(Index, Batch)]) {
         self.catch_up.fetches.has_reload_failed = batches.is_empty();
         if self.member.paxos.is_leader() {
             return;
         }
         for (index, batch) in batches {
-            if self.member.log().on_disk(*index).is_some_and(|it| it.location.digest() == batch.digest()) {
+            if self.member.log().on_disk(*index).is_some_and(|stored| stored.location.digest() == batch.digest()) {
                 self.member.paxos.storage().unspill(*index, batch);
                 self.commit_if_covered(context, *index);
                 self.after_commit(context);
@@ -194,7 +197,7 @@ impl Replica {
         }
     }
 
-    /// Answers the requests whose batches the disk has read.
+    /// Responds to the requests whose batches the disk has finished reading.
     #[inline]
     pub fn send_evicted(&mut self, context: &mut StepContext) {
         while let Some((op, batches)) = context.journal.take_read_batches() {
@@ -207,7 +210,7 @@ impl Replica {
             }
             match request {
                 BatchRequest::Fetch(nonce, _) => send_entries(context, &self.member, peer, nonce, batches),
-                BatchRequest::Reload => self.reloaded(context, &batches),
+                BatchRequest::Reload => self.batches_reloaded(context, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
                 BatchRequest::Omitted if peer == self.member.id => self.batches_received(context, peer, batches),
                 BatchRequest::Omitted => context.send_to(peer, PeerMessage::Batches { batches }),
@@ -220,8 +223,8 @@ fn is_log_memory_full(member: &Member) -> bool {
     member.log().memory_bytes() > member.options.limits.log_memory_bytes as u64
 }
 
-/// Whether the batch at `index` is on the disk only, and known to be the committed one.
+/// Whether the batch at `index` is only on disk, and is known to be the committed batch.
 pub(super) fn is_committed_on_disk(member: &Member, index: Index) -> bool {
     let stored = member.log().on_disk(index);
-    stored.is_some_and(|it| member.log().at(index).committed || index <= member.paxos.commit_index_of(it.view))
+    stored.is_some_and(|stored| member.log().at(index).committed || index <= member.paxos.commit_index_of(stored.view))
 }

@@ -1,4 +1,5 @@
-//! One exchange of `Fetch` and `Entries`: the record of a request, and the size and content of its response.
+//! One exchange of `Fetch` and `Entries`: the state of an outstanding request, and the size and content of its
+//! response.
 
 use crate::{
     batch::Batch,
@@ -10,6 +11,7 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
+/// A `Fetch` that was sent to a peer and has had no response yet.
 #[derive(Clone, Debug)]
 pub(super) struct Fetch {
     /// The sequence number of this request.
@@ -18,18 +20,19 @@ pub(super) struct Fetch {
     /// The last requested index.
     pub(super) to: Index,
     pub(super) chunks: u8,
-    /// Set if the request is a [sample](super::sources): how long the current source takes for as many pieces.
+    /// Set if the request is a [sample](super::sources). It is the time that the current source takes for the same
+    /// number of chunks.
     pub(super) source_time: Option<Nanos>,
-    /// The round trip of a probe that left just before the request.
+    /// The round-trip time of a probe that was sent just before the request.
     pub(super) latency: Option<Nanos>,
 }
 
-/// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
+/// The maximum number of bytes that a transfer has in flight. Proposals may need the other half of the link's queue.
 pub(super) fn transfer_bytes_max(member: &Member) -> usize {
     member.options.link_bytes / 2
 }
 
-/// The entries and the bytes at which an answer ends.
+/// The maximum number of entries and of bytes in a response of `chunks` chunks.
 pub(super) fn response_limits(member: &Member, chunks: u8) -> (usize, usize) {
     let chunks = usize::from(chunks).clamp(1, CHUNKS_MAX);
     let limits = &member.options.limits;

@@ -1,13 +1,16 @@
-//! Catching up: a member gets the batches or the snapshot that it lacks, and keeps its own for others.
+//! Catching up: a member fetches the batches or the snapshot that it lacks, and retains its own for peers that are
+//! behind.
 //!
-//! [`CatchUp`] owns the transfers in progress, and decides when the log is evicted and compacted. The handlers give
-//! [`crate::paxos`] only what a peer has committed, and make a leader step down that this overtakes.
+//! [`CatchUp`] owns the transfers in progress, and decides when the log is evicted and compacted. The handlers pass to
+//! [`crate::paxos`] only what a peer has committed. If that data overtakes this member as the leader, they make it step
+//! down first.
 //!
 //! # Fetching (`Fetch`, `Entries`)
-//! An answer has the size of a [pipeline](crate::flow_control::pipeline). If it is overdue, the replica asks another
-//! peer, and takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked
-//! again only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
-//! A peer that responds, but slowly, is [replaced](sources) by a much faster one.
+//! The size of a response is the current depth of a [pipeline](crate::flow_control::pipeline). If a response is
+//! overdue, the replica sends a request to another peer, and uses whichever response arrives. Committed batches are
+//! valid however late they arrive. The request to the first peer is repeated only once a [probe](probes) has shown that
+//! its response is lost, so no link carries a response twice. A peer that responds slowly is [replaced](sources) by a
+//! much faster one.
 
 pub(super) mod compaction;
 pub mod eviction;
@@ -39,7 +42,7 @@ use compaction::{Compaction, capacity_for_gap};
 use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
 use fetch::{Fetch, response_limits, send_entries, transfer_bytes_max};
 use omitted::Omitted;
-use peers::{fetch_sources, fetch_step};
+use peers::{fetch_sources, ring_rank};
 use probes::BulkTransfers;
 use retention::Retention;
 use snapshot::{Snapshots, offer_snapshot};
@@ -56,7 +59,7 @@ pub(crate) struct CatchUp {
     snapshots: Snapshots,
     compaction: Compaction,
     retention: Retention,
-    /// Disk reads in progress for peers that have asked for evicted batches.
+    /// Disk reads in progress for peers that have requested evicted batches.
     evicted_reads: Vec<PendingRead>,
     bulk_transfers: BulkTransfers,
     omitted: Omitted,
@@ -67,11 +70,11 @@ pub(crate) struct CatchUp {
 /// The requests for missing batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fetches {
-    /// The unanswered request to each peer.
-    unanswered: BTreeMap<NodeId, Fetch>,
-    /// The peer whose answer is not overdue yet.
+    /// The outstanding request to each peer.
+    outstanding: BTreeMap<NodeId, Fetch>,
+    /// The peer whose response is expected and not overdue yet.
     awaited: Option<NodeId>,
-    /// The pieces of the next request; `None` unless the last answer had at least one full piece.
+    /// The number of chunks for the next request. `None` unless the last response had at least one full chunk.
     chunks: Option<usize>,
     /// Whether a spilled batch was unreadable since the last retry.
     has_reload_failed: bool,
@@ -80,27 +83,27 @@ pub(crate) struct Fetches {
     /// The [`ring_step`](peers::ring_step) of the last member that returned no entries. Reset to zero when a fetch
     /// advances the commit index. See [`CatchUp::next_in_ring`].
     ring_position: u8,
-    /// Until when the ring skips each slow member. Otherwise the missing batches pile up during each wait for it, and
-    /// the member that finally sends them all at once overloads its link.
+    /// The time until which the ring skips each slow member. Without this, missing batches would pile up during each
+    /// wait for that member, and the member that finally sends them all at once would overload its link.
     skipped: BTreeMap<NodeId, Time>,
-    /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
-    /// time that the last answer took.
+    /// A response is overdue after this time or after the retry interval, whichever is longer. The value is twice the
+    /// time that the last response took.
     fetch_timeout: Nanos,
     search: FetchSearch,
 }
 
 impl Fetches {
-    /// Records the echo of a probe that was sent to `peer` at `sent`.
-    fn record_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
-        if let Some(fetch) = self.unanswered.get_mut(&peer).filter(|fetch| fetch.at == sent) {
-            fetch.latency.get_or_insert(now.since(sent));
+    /// Records the echo of a probe that was sent to `peer` at `sent_at`.
+    fn record_latency(&mut self, peer: NodeId, sent_at: Time, now: Time) {
+        if let Some(fetch) = self.outstanding.get_mut(&peer).filter(|fetch| fetch.at == sent_at) {
+            fetch.latency.get_or_insert(now.since(sent_at));
         }
     }
 
-    /// Ends the pending fetch from `peer`. Returns when it was sent.
+    /// Forgets the outstanding fetch from `peer`. Returns when it was sent.
     fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
         self.awaited.take_if(|awaited| *awaited == peer);
-        self.unanswered.remove(&peer).map(|fetch| fetch.at)
+        self.outstanding.remove(&peer).map(|fetch| fetch.at)
     }
 }
 
@@ -110,7 +113,7 @@ impl CatchUp {
         self.fetches.counter = self.fetches.counter.max(number);
     }
 
-    /// Whatever was in flight from `peer` is lost.
+    /// Forgets the transfers from `peer`, because everything that was in flight on its link is lost.
     pub(super) fn link_reset(&mut self, peer: NodeId) {
         self.bulk_transfers.remove(&peer);
         self.fetches.forget_fetch_from(peer);
@@ -118,13 +121,14 @@ impl CatchUp {
         self.snapshots.forget_sample(peer);
     }
 
-    /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
-    /// the leader sends each proposal to only one quorum, another member may be asked: see [`CatchUp::next_in_ring`].
+    /// Requests missing chosen batches from `peer`, unless a request is in progress. In thrifty mode, where the leader
+    /// sends each proposal to only one quorum, the request may go to another member: see [`CatchUp::next_in_ring`].
     pub(super) fn fetch_if_missing(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         self.fetch_up_to(context, member, peer, member.paxos.highest_chosen());
     }
 
-    /// `last` need not be chosen, because a peer sends only committed batches.
+    /// Like [`CatchUp::fetch_if_missing`], for the batches up to `last`. That index need not be chosen, because a peer
+    /// sends only committed batches.
     pub(super) fn fetch_up_to(&mut self, context: &mut StepContext, member: &Member, peer: NodeId, last: Index) {
         let needs_repair_target = member.paxos.needs_repair_target();
         let needs_fetch = last > member.commit_index() || needs_repair_target;
@@ -142,20 +146,20 @@ impl CatchUp {
         let from = member.commit_index().next();
         let is_usable = |faster: &NodeId| !needs_repair_target && self.idle_sources(member).contains(*faster);
         let faster = self.fetches.search.faster.filter(is_usable);
-        // A much faster peer is worth asking even for batches that may be in flight from the leader.
+        // It is worth fetching from a much faster peer even those batches that may be in flight from the leader.
         let bypasses_leader = faster.is_some() && faster != member.followed_leader;
         let to = if bypasses_leader { last.max(from) } else { self.last_fetchable(context, member, last.max(from)) };
         if to < from {
             return;
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
-        let has_large_batch = |at: &u64| match member.log().on_disk(Index(*at)) {
+        let has_large_batch = |index: &u64| match member.log().on_disk(Index(*index)) {
             Some(spilled) => {
-                *at > from.0
+                *index > from.0
                     && spilled.location.bytes() >= LARGE_PAYLOAD_BYTES as u64
-                    && is_committed_on_disk(member, Index(*at))
+                    && is_committed_on_disk(member, Index(*index))
             }
-            None => member.log().committed(Index(*at)).is_some_and(Batch::is_large),
+            None => member.log().committed(Index(*index)).is_some_and(Batch::is_large),
         };
         let chunks_max = transfer_bytes_max(member)
             .min(capacity_for_gap(context, member))
@@ -164,8 +168,8 @@ impl CatchUp {
         let to = (from.0..=to.0)
             .take(response_limits(member, chunks).0)
             .find(has_large_batch)
-            .map_or(to, |at| Index(at - 1));
-        // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
+            .map_or(to, |index| Index(index - 1));
+        // A learner does not use the ring, because the leader infers from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
         let peer = match faster {
@@ -173,11 +177,11 @@ impl CatchUp {
             None if uses_ring => self.next_in_ring(member, context.now).unwrap_or(peer),
             None => peer,
         };
-        if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
+        if peer == member.id || self.fetches.outstanding.contains_key(&peer) {
             return;
         }
         if self.fetches.chunks.is_some() {
-            // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
+            // The probe shows how much of the response time is network latency. More chunks help only with that part.
             self.send_probe(context, member, peer);
         }
         self.fetches.awaited = Some(peer);
@@ -198,7 +202,7 @@ impl CatchUp {
     ) {
         let message = self.new_fetch(member, to, chunks);
         let fetch = Fetch { counter: self.fetches.counter, at: context.now, to, chunks, source_time, latency: None };
-        self.fetches.unanswered.insert(peer, fetch);
+        self.fetches.outstanding.insert(peer, fetch);
         context.send_to(peer, message);
     }
 
@@ -208,21 +212,21 @@ impl CatchUp {
         PeerMessage::Fetch { nonce, from: member.commit_index().next(), to, chunks, prefix: member.log().prefix() }
     }
 
-    /// The peers to ask that owe no answer.
+    /// The possible sources that have no outstanding request.
     fn idle_sources(&self, member: &Member) -> NodeSet {
-        fetch_sources(member).difference(self.fetches.unanswered.keys().copied().collect())
+        fetch_sources(member).difference(self.fetches.outstanding.keys().copied().collect())
     }
 
-    /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.
-    /// If a whole walk finds nothing, the next one includes the skipped members.
+    /// The next member to fetch from. The reachable members form a ring, which is traversed backwards from this
+    /// member's predecessor. If a whole round finds nothing, the next round includes the skipped members.
     ///
-    /// In thrifty mode all members that the leader leaves out lack the same batches. If they all fetched from the
-    /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
-    /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
-    /// the others eventually asks the leader.
+    /// In thrifty mode, all members that the leader leaves out lack the same batches. If they all fetched from the
+    /// leader, the leader would send every batch as often as without thrifty mode. Instead they fetch from each other:
+    /// the leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing
+    /// from the others eventually fetches from the leader.
     fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
         let sources = self.idle_sources(member);
-        let step = |node: &NodeId| fetch_step(member, *node);
+        let step = |node: &NodeId| ring_rank(member, *node);
         let Fetches { skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
@@ -232,39 +236,40 @@ impl CatchUp {
         })
     }
 
-    /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
+    /// Called when `node` returned no entries, or did not respond. The next request goes to the next member in the
+    /// ring.
     fn advance_ring(&mut self, member: &Member, node: NodeId) {
-        self.fetches.ring_position = fetch_step(member, node);
+        self.fetches.ring_position = ring_rank(member, node);
         self.fetches.search.faster.take_if(|faster| *faster == node);
     }
 
-    /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
+    /// Forgets the fetch from `peer` if a probe has shown that its response is lost. Returns whether it did.
     fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
-        let is_lost = self.fetches.unanswered.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
+        let is_lost = self.fetches.outstanding.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
         is_lost && self.fetches.awaited != Some(peer) && self.fetches.forget_fetch_from(peer).is_some()
     }
 
-    /// Ends the fetch that `peer` has answered. Returns how long that took.
+    /// Completes the fetch to which `peer` has responded. Returns the response time.
     fn on_fetch_response(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Nanos> {
         let round_trip = now.since(self.fetches.forget_fetch_from(peer)?);
         self.fetches.fetch_timeout = round_trip.times(2).min(member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
     }
 
-    /// Asks another member if an answer is overdue, and probes the members that owe one.
+    /// Fetches from another member if a response is overdue, and probes the members whose responses are overdue.
     pub(super) fn retry_fetch(&mut self, context: &mut StepContext, member: &Member) {
         if let Some(peer) = self.fetches.awaited
-            && let at = self.fetches.unanswered[&peer].at
-            && context.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
-            && !self.may_be_in_flight(context, member, peer, at)
+            && let sent_at = self.fetches.outstanding[&peer].at
+            && context.now.since(sent_at) >= self.fetches.fetch_timeout.max(member.retry_interval())
+            && !self.probe_if_in_flight(context, member, peer, sent_at)
         {
             self.fetches.awaited = None;
             self.fetches.chunks = None;
             self.advance_ring(member, peer);
         }
         for peer in member.links.known().iter() {
-            if self.fetches.unanswered.contains_key(&peer) && self.fetches.awaited != Some(peer) {
-                self.probe(context, member, peer);
+            if self.fetches.outstanding.contains_key(&peer) && self.fetches.awaited != Some(peer) {
+                self.probe_if_due(context, member, peer);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
@@ -281,6 +286,7 @@ impl CatchUp {
         self.fetches.has_reload_failed = false;
     }
 
+    /// Sets the number of chunks for the next request, from the size and the timing of this response.
     fn adapt_fetch_size(&mut self, member: &Member, entries: &[FetchedBatch], round_trip: Nanos, latency: Nanos) {
         let bytes: usize = entries.iter().map(|entry| entry.batch().bytes().len()).sum();
         let chunks =
@@ -331,15 +337,15 @@ impl Replica {
         let mut bytes = 0;
         let end = last.0.min(self.member.log().last().0);
         let (entries_max, bytes_max) = response_limits(&self.member, chunks);
-        for (position, at) in (first.0..=end).enumerate() {
+        for (position, index) in (first.0..=end).enumerate() {
             if context.at_limit(Limit::FetchEntries, position >= entries_max)
                 || context.at_limit(Limit::FetchBytes, bytes >= bytes_max)
             {
                 break;
             }
-            if let Some(batch) = self.member.log().committed(Index(at)) {
+            if let Some(batch) = self.member.log().committed(Index(index)) {
                 bytes += batch.bytes().len();
-                entries.push((Index(at), batch.clone()));
+                entries.push((Index(index), batch.clone()));
             }
         }
         send_entries(context, &self.member, from, nonce, entries);
@@ -353,8 +359,8 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<FetchedBatch>,
     ) {
-        let Fetches { unanswered, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
-        let Some(fetch) = unanswered.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
+        let Fetches { outstanding, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
+        let Some(fetch) = outstanding.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
         else {
             return context.ignore(Ignored::Unsolicited);
         };
@@ -362,7 +368,7 @@ impl Replica {
         let expected = *fetch_timeout;
         let latency = fetch.latency.unwrap_or(Nanos::ZERO);
         if self.catch_up.is_sampling_batches_of(from)
-            && !self.catch_up.judge_sample(&self.member, context.now, from, !entries.is_empty())
+            && !self.catch_up.evaluate_sample(&self.member, context.now, from, !entries.is_empty())
         {
             return context.ignore(Ignored::Duplicate);
         }
@@ -383,7 +389,7 @@ impl Replica {
                 break;
             }
             if !was_committed && self.member.log().committed(index).is_some() {
-                self.execution_delay.fetched(index);
+                self.execution_delay.record_fetched(index);
             }
         }
         if let Some((view, commit_index)) = leading.as_deref().copied()
@@ -410,13 +416,13 @@ impl Replica {
         }
     }
 
-    /// A leader has no other leader to ask, so it derives its repair target from its own commit index.
+    /// A leader has no other leader to query, so it derives its repair target from its own commit index.
     pub(super) fn set_own_repair_target(&mut self, context: &mut StepContext) {
         if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
             self.member.paxos.set_repair_target(view, commit_index);
             let incomplete_until = self.member.paxos.incomplete_until();
             if let Some(leader) = self.member.paxos.leader_mut() {
-                leader.fill_until(incomplete_until);
+                leader.raise_fill_until(incomplete_until);
             }
             self.after_commit(context);
         }

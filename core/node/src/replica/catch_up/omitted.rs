@@ -12,9 +12,9 @@
 //! candidate crashes, it loses only the fetched batches.
 //!
 //! # Why it is live
-//! The cluster has no leader during the transfer, so the candidate tries each holder once and then asks the fastest. A
-//! holder that has crashed, or has compacted its log since its promise, stays silent and counts as the slowest. An
-//! answer causes at most one request, and only if it brings a missing batch.
+//! The cluster has no leader during the transfer, so the candidate tries each holder once and then uses the fastest. A
+//! holder that has crashed, or has compacted its log since its promise, does not respond and counts as the slowest. A
+//! response causes at most one new request, and only if it contains a missing batch.
 
 use super::{CatchUp, eviction::BatchRequest, peers::next_after};
 use crate::{
@@ -33,29 +33,31 @@ use alloc::{collections::BTreeMap, vec::Vec};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Omitted {
     wanted: Wanted,
-    /// The member that was asked last, and when it was asked; `None` once a missing batch has arrived.
+    /// The member that was sent the last request, and when. `None` once a missing batch has arrived.
     pending: Option<(NodeId, Time)>,
     last_requests: BTreeMap<NodeId, Request>,
 }
 
+/// The state of the last request to a peer.
 #[derive(Clone, Copy, Debug)]
 enum Request {
     SentAt(Time),
-    AnsweredIn(Nanos),
+    RespondedIn(Nanos),
 }
 
 impl Omitted {
-    /// The least is asked first. A reader comes after the voters that answer, so that a slow one delays no election.
+    /// The sort key for choosing a holder: the lowest is tried first. A reader comes after the voters that respond, so
+    /// that a slow reader delays no election.
     fn rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Nanos) {
         let latency = self.expected_latency(peer);
         (latency == Nanos::FOREVER, member.quorums().readers().contains(peer), latency)
     }
 
-    /// Zero for a peer that was never asked, so that each peer is tried.
+    /// The response time to expect from `peer`. It is zero before the first request, so that each peer is tried once.
     fn expected_latency(&self, peer: NodeId) -> Nanos {
         match self.last_requests.get(&peer) {
             None => Nanos::ZERO,
-            Some(Request::AnsweredIn(latency)) => *latency,
+            Some(Request::RespondedIn(latency)) => *latency,
             Some(Request::SentAt(_)) => Nanos::FOREVER,
         }
     }
@@ -89,13 +91,13 @@ impl CatchUp {
     pub(crate) fn fetch_omitted(&mut self, context: &mut StepContext, member: &Member, wanted: Wanted) {
         self.omitted.wanted = wanted;
         if self.omitted.pending.is_none() {
-            self.ask_for_omitted(context, member);
+            self.request_omitted(context, member);
         }
     }
 
-    /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
-    /// `promise_entries` missing batches, the request lists those that this peer holds.
-    fn ask_for_omitted(&mut self, context: &mut StepContext, member: &Member) {
+    /// Sends a request to the fastest holder of the first missing batch, or to the next holder if a request has timed
+    /// out. Of the first `promise_entries` missing batches, the request lists those that this peer holds.
+    fn request_omitted(&mut self, context: &mut StepContext, member: &Member) {
         let view = member.promised();
         let omitted = &mut self.omitted;
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
@@ -110,7 +112,7 @@ impl CatchUp {
         omitted.pending = Some((peer, context.now));
         omitted.last_requests.insert(peer, Request::SentAt(context.now));
         if peer == member.id {
-            // The batch is spilled.
+            // This member holds the batch itself, but has spilled it to disk.
             return self.read_evicted(
                 context,
                 member,
@@ -122,12 +124,14 @@ impl CatchUp {
         context.send_to(peer, PeerMessage::BatchesAsk { view, wanted });
     }
 
-    /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
+    /// Retries a request whose response is lost. Until the retry is due, the candidate sends all members an empty
     /// request, to show that it is alive.
     pub(crate) fn retry_omitted(&mut self, context: &mut StepContext, member: &Member) {
-        let Some((peer, at)) = self.omitted.pending else { return };
-        if context.now.since(at) >= member.retry_interval() && !self.may_be_in_flight(context, member, peer, at) {
-            return self.ask_for_omitted(context, member);
+        let Some((peer, sent_at)) = self.omitted.pending else { return };
+        if context.now.since(sent_at) >= member.retry_interval()
+            && !self.probe_if_in_flight(context, member, peer, sent_at)
+        {
+            return self.request_omitted(context, member);
         }
         context.send(member.others(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
     }
@@ -141,8 +145,8 @@ impl Replica {
             return context.ignore(Ignored::Unsolicited);
         }
         let omitted = &mut self.catch_up.omitted;
-        if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
-            omitted.last_requests.insert(from, Request::AnsweredIn(context.now.since(at)));
+        if let Some(&Request::SentAt(sent_at)) = omitted.last_requests.get(&from) {
+            omitted.last_requests.insert(from, Request::RespondedIn(context.now.since(sent_at)));
         }
         let wanted_before = omitted.wanted.len();
         for (index, batch) in batches {
@@ -155,13 +159,13 @@ impl Replica {
             return context.ignore(Ignored::Duplicate);
         }
         let is_complete = omitted.wanted.is_empty();
-        // A late answer also ends the wait, because the peer that was asked meanwhile may never answer.
+        // A late response also ends the wait, because the peer that was tried in the meantime may never respond.
         omitted.pending = None;
         self.election.observe(context, Evidence::CandidacyAdvanced);
         if is_complete {
             self.conclude_promises(context);
         } else {
-            self.catch_up.ask_for_omitted(context, &self.member);
+            self.catch_up.request_omitted(context, &self.member);
         }
     }
 

@@ -1,14 +1,14 @@
-//! The peers that a member may ask for batches or a snapshot, and the order in which it asks them.
+//! The peers from which a member may fetch batches or a snapshot, and the order in which it tries them.
 
 use crate::{
     ids::{NodeId, NodeSet},
     replica::member::Member,
 };
 
-/// The peers to ask for committed entries or a snapshot.
+/// The peers from which this member may fetch committed entries or a snapshot.
 pub(super) fn fetch_sources(member: &Member) -> NodeSet {
-    // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
-    // voters for learners, so it must ask learners too.
+    // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current voters
+    // for learners, so it must try learners too.
     let may_be_behind = !member.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
     let voters = member.links.verified();
     if may_be_behind || voters.is_empty() {
@@ -29,8 +29,9 @@ pub(crate) fn ring_step(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
 }
 
-/// The position of `node` in this member's walk of the ring. A voter asks readers last: they may be far or slow.
-pub(super) fn fetch_step(member: &Member, node: NodeId) -> u8 {
+/// The position of `node` in this member's traversal of the ring. A voter tries readers last, because they may be far
+/// away or slow.
+pub(super) fn ring_rank(member: &Member, node: NodeId) -> u8 {
     let is_last = member.quorums().readers().contains(node) && member.voters().contains(member.id);
     ring_step(member.id, node) + if is_last { NodeId::LIMIT } else { 0 }
 }

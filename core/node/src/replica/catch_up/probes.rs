@@ -1,15 +1,14 @@
-//! Probes detect whether
-//! an answer is still in flight (`Probe`, `ProbeAck`).
+//! Probes detect whether a response is still in flight (`Probe`, `ProbeAck`).
 //!
-//! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
-//! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does not
-//! repeat a request whose answer is large. It sends a `Probe` instead. The `ProbeAck` travels in the link's lane for
-//! bulk data, behind every batch and every answer that the peer has sent before. An answer counts as lost only if it
-//! has not arrived before the `ProbeAck`.
+//! A timeout cannot distinguish a slow link from a lost message, and a repeated request makes a slow link slower. So
+//! while the driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does
+//! not repeat a request whose response is large. It sends a `Probe` instead. The `ProbeAck` travels in the link's queue
+//! for bulk data, behind every batch and every response that the peer sent earlier. A response counts as lost only if
+//! it has not arrived before the `ProbeAck`.
 //!
-//! A heartbeat can overtake batches, so a follower may hear that a batch is committed while the batch is in flight. A
-//! probe also shows which batches are lost and must be fetched.
-//! A probe only delays or allows a retry, so it cannot affect safety.
+//! A heartbeat can overtake batches, so a follower may learn that a batch is committed while the batch is still in
+//! flight. A probe also shows which batches are lost and must be fetched. A probe only delays or allows a retry, so it
+//! cannot affect safety.
 
 use super::CatchUp;
 use crate::{
@@ -28,24 +27,25 @@ pub(crate) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 pub(crate) struct BulkTransfer {
     /// When bulk data last moved.
     last_activity_at: Option<Time>,
-    /// When the last probe was sent; `None` once it is answered.
+    /// When the last probe was sent; `None` once it is acknowledged.
     probed_at: Option<Time>,
-    /// Answers to requests that were sent before this time have either arrived or been lost.
+    /// Responses to requests that were sent before this time have either arrived or been lost.
     drained_before: Time,
     /// The batches up to this index have either arrived or been lost.
     drained_until: Index,
 }
 
 impl CatchUp {
-    /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
+    /// The state of the link to `peer`, if bulk data has moved on it within the response timeout.
     fn active_transfer(&self, member: &Member, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
-        self.bulk_transfers
-            .get(&peer)
-            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < member.response_timeout()))
+        self.bulk_transfers.get(&peer).filter(|transfer| {
+            transfer.last_activity_at.is_some_and(|activity_at| now.since(activity_at) < member.response_timeout())
+        })
     }
 
-    /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
-    pub(super) fn may_be_in_flight(
+    /// Sends a probe if the response to a request sent at `requested_at` may still be in flight. Returns whether it
+    /// may.
+    pub(super) fn probe_if_in_flight(
         &mut self,
         context: &mut StepContext,
         member: &Member,
@@ -56,15 +56,15 @@ impl CatchUp {
             .active_transfer(member, context.now, peer)
             .is_some_and(|transfer| transfer.drained_before <= requested_at);
         if may_still_arrive {
-            self.probe(context, member, peer);
+            self.probe_if_due(context, member, peer);
         }
         may_still_arrive
     }
 
-    /// The highest index that may be fetched, at most `chosen`. While bulk data moves on the link to the leader, a
-    /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
-    /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
-    /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
+    /// Returns the highest index that may be fetched, at most `chosen`. While bulk data moves on the link to the
+    /// leader, a missing batch may still be in flight, and fetching it would transfer it twice. In that case the result
+    /// is also limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a
+    /// later batch is chosen, this function sends a probe. The acknowledgement of the probe raises the limit.
     pub(super) fn last_fetchable(&mut self, context: &mut StepContext, member: &Member, chosen: Index) -> Index {
         let leader = member.followed_leader.filter(|_| member.votes());
         let Some((leader, transfer)) =
@@ -73,23 +73,24 @@ impl CatchUp {
             return chosen;
         };
         let drained_until = transfer.drained_until.min(chosen);
-        // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
-        // later index to ask about.
+        // Each `ProbeAck` causes another call of this function. To avoid an endless exchange, a probe is sent only if a
+        // later index is chosen.
         if drained_until <= member.commit_index() && transfer.drained_until < member.paxos.highest_chosen() {
-            self.probe(context, member, leader);
+            self.probe_if_due(context, member, leader);
         }
         drained_until
     }
 
-    /// The answers of `peer` to requests from before this time have either arrived or been lost.
+    /// The responses of `peer` to requests from before the returned time have either arrived or been lost.
     pub(super) fn drained_before(&self, peer: NodeId) -> Time {
         self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
     }
 
-    pub(super) fn probe(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
+    /// Sends a probe, unless an unacknowledged one was sent within the retry interval.
+    pub(super) fn probe_if_due(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         let interval = member.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
-        if transfer.probed_at.is_none_or(|at| context.now.since(at) >= interval) {
+        if transfer.probed_at.is_none_or(|probed_at| context.now.since(probed_at) >= interval) {
             self.send_probe(context, member, peer);
         }
     }
@@ -102,7 +103,8 @@ impl CatchUp {
 
     pub(crate) fn probe_received(&mut self, context: &mut StepContext, from: NodeId, probe: Probe) {
         self.retention.probed(context.now, from);
-        // The echo must not overtake an answer that the disk is still reading. The peer probes again.
+        // The acknowledgement must not overtake a response that is still being read from disk. The peer will probe
+        // again.
         if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
             context.send_to(from, PeerMessage::ProbeAck(probe));
         }
@@ -111,7 +113,7 @@ impl CatchUp {
     pub(crate) fn probe_acked(&mut self, context: &mut StepContext, member: &Member, from: NodeId, probe: Probe) {
         let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == member.incarnation);
         let Some(transfer) = transfer else { return context.ignore(Ignored::Unsolicited) };
-        transfer.probed_at.take_if(|at| *at <= probe.sent);
+        transfer.probed_at.take_if(|probed_at| *probed_at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(context.now));
         transfer.drained_until = transfer.drained_until.max(probe.chosen.min(member.paxos.highest_chosen()));
         self.fetches.record_latency(from, probe.sent, context.now);

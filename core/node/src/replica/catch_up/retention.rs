@@ -1,11 +1,12 @@
-//! What a member keeps for peers that catch up.
+//! Decides how long a member retains its snapshot and its log for peers that are catching up.
 //!
-//! A peer that receives the snapshot *pins* it, and with it the log above it. The pin lasts while the peer advances:
-//! first through the blocks, and then through the log for as long as it gains on the commit index. A pinned log may
-//! exceed `length` and `length_bytes`. Otherwise a transfer that takes longer than the log lasts would start again for
-//! ever, or the leader would refuse commands for the sake of one slow member.
+//! A peer that receives the snapshot *pins* it, together with the log above it. The pin lasts while the peer makes
+//! progress: first through the blocks of the snapshot, and then through the log, for as long as its lag behind the
+//! commit index shrinks. A pinned log may exceed the options `length` and `length_bytes`. Otherwise a transfer that
+//! takes longer than the log is retained would restart forever, or the leader would reject commands because of one slow
+//! member.
 //!
-//! A pin only delays a snapshot, so it cannot affect safety. The budgets of disk and memory overrule it.
+//! A pin only delays a snapshot, so it cannot affect safety. The limits on disk space and memory override it.
 
 use crate::{
     ids::{Index, NodeId},
@@ -14,9 +15,10 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A peer that has been silent for this many timeouts needs nothing any more.
+/// Nothing is retained for a peer that has been silent for this many election timeouts.
 pub(crate) const SILENCE_TIMEOUTS: u64 = 2;
-/// A peer that waits for its disk or for a thin link sends probes. Those keep its pin for this many timeouts.
+/// A peer that waits for its disk or for a slow link makes no progress, but sends probes. Those keep its pin for this
+/// many election timeouts.
 const STANDSTILL_TIMEOUTS: u64 = 64;
 
 #[derive(Clone, Debug, Default)]
@@ -24,16 +26,19 @@ pub(crate) struct Retention {
     pins: BTreeMap<NodeId, Pin>,
     /// The first index and the time of each peer's last fetch.
     fetches: BTreeMap<NodeId, (Index, Time)>,
-    /// The entries and bytes of the log that were kept for a pin. Until they are compacted, they fill no limit.
+    /// The number of entries and bytes of the log that were retained for a pin. Until they are compacted, they do not
+    /// count towards the limits of the log.
     pub(super) exempt: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Pin {
-    /// The index of the snapshot and the highest block requested, and later the highest index requested.
+    /// The peer's progress: the index of the snapshot and the highest block requested. Once the peer fetches the log,
+    /// it is the highest index requested and zero.
     position: (Index, u64),
-    /// Once the peer fetches the log: an earlier commit index, and how far the peer was behind it.
-    lap: Option<(Index, u64)>,
+    /// Set once the peer fetches the log: an earlier commit index, and how far the peer was behind it. When the peer
+    /// passes that index, its lag must have shrunk, or the pin is removed.
+    lag_checkpoint: Option<(Index, u64)>,
     advanced_at: Time,
     heard_at: Time,
 }
@@ -41,8 +46,8 @@ struct Pin {
 impl Retention {
     pub(super) fn block_requested(&mut self, now: Time, peer: NodeId, snapshot: Index, number: u64) {
         let position = (snapshot, number);
-        if self.pins.get(&peer).is_none_or(|pin| pin.position < position || pin.lap.is_some()) {
-            self.pins.insert(peer, Pin { position, lap: None, advanced_at: now, heard_at: now });
+        if self.pins.get(&peer).is_none_or(|pin| pin.position < position || pin.lag_checkpoint.is_some()) {
+            self.pins.insert(peer, Pin { position, lag_checkpoint: None, advanced_at: now, heard_at: now });
         }
     }
 
@@ -53,10 +58,10 @@ impl Retention {
         pin.advanced_at = now;
         pin.heard_at = now;
         let lag = log.commit_index().0.saturating_sub(first.0);
-        match pin.lap {
+        match pin.lag_checkpoint {
             Some((goal, _)) if first <= goal => {}
             Some((_, earlier_lag)) if lag >= earlier_lag => _ = self.pins.remove(&peer),
-            _ => pin.lap = Some((log.commit_index(), lag)),
+            _ => pin.lag_checkpoint = Some((log.commit_index(), lag)),
         }
     }
 
@@ -64,10 +69,10 @@ impl Retention {
         self.pins.entry(peer).and_modify(|pin| pin.heard_at = now);
     }
 
-    /// Forgets the peers that have fallen silent or stand still.
+    /// Forgets the peers that have fallen silent or make no progress.
     pub(super) fn expire(&mut self, now: Time, timeout: Nanos) {
-        let is_recent = |at, timeouts| now.since(at) < timeout.times(timeouts);
-        self.fetches.retain(|_, (_, at)| is_recent(*at, SILENCE_TIMEOUTS));
+        let is_recent = |time, timeouts| now.since(time) < timeout.times(timeouts);
+        self.fetches.retain(|_, (_, time)| is_recent(*time, SILENCE_TIMEOUTS));
         self.pins.retain(|_, pin| {
             is_recent(pin.heard_at, SILENCE_TIMEOUTS) && is_recent(pin.advanced_at, STANDSTILL_TIMEOUTS)
         });
@@ -77,12 +82,12 @@ impl Retention {
         !self.pins.is_empty()
     }
 
-    /// Whether a peer with a pin has not reached the log yet.
+    /// Whether a peer with a pin is still fetching the blocks of the snapshot.
     pub(super) fn is_sending_blocks(&self) -> bool {
-        self.pins.values().any(|pin| pin.lap.is_none())
+        self.pins.values().any(|pin| pin.lag_checkpoint.is_none())
     }
 
-    /// The peers that fetch here have all batches up to this index.
+    /// All peers that fetch from this member have every batch up to the returned index.
     pub(super) fn fetched_through(&self) -> Index {
         self.fetches.values().map(|(first, _)| first.minus(1)).min().unwrap_or(Index::MAX)
     }
@@ -93,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_keep_a_pin_but_not_for_ever() {
+    fn probes_keep_a_pin_but_not_forever() {
         let pinned_for = |probes| {
             let mut retention = Retention::default();
             retention.block_requested(Time(0), NodeId(1), Index(9), 0);

@@ -26,19 +26,19 @@
 //! learn the commit index. The candidate must learn every committed index up to the base of each member that promised,
 //! because a promise omits the acceptances up to that base (H6).
 //!
-//! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether the message carries
-//! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
-//! answer learns that the index is chosen. If the replica's snapshot is damaged, the replica asks its peers for a new
-//! snapshot. That request tells the leader that everything up to the base is chosen. The leader then runs phase 1
-//! again, and learns which batches are chosen there ([`crate::paxos::choice`]). A replica that has lost its state never
-//! leads.
+//! A replica does not acknowledge an `Accept` at or below the log's base, because it can no longer tell whether the
+//! message carries the committed batch. It offers its snapshot instead. From the offer, a leader that still waits for
+//! an acknowledgement learns that the index is chosen. If the replica's snapshot is corrupted, the replica requests a
+//! new snapshot from its peers. That request tells the leader that everything up to the base is chosen. The leader then
+//! runs phase 1 again, and learns which batches are chosen there ([`crate::paxos::choice`]). A replica that has lost
+//! its state never leads.
 //!
 //! # Why it is live
-//! The receiver asks for [several](crate::flow_control::pipeline) blocks at once, while its disk writes the earlier
-//! ones. It asks for a block again only once a [probe](super::probes) has shown that the block is lost. If the transfer
-//! *stalls*, the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
-//! The sender [keeps](super::retention) its snapshot and its log meanwhile. A sender that is merely slow is
-//! [replaced](super::sources) by a much faster one.
+//! The receiver requests [several](crate::flow_control::pipeline) blocks at once, while its disk writes the earlier
+//! ones. It requests a block again only once a [probe](super::probes) has shown that the block is lost. If the transfer
+//! *stalls*, the receiver tries other peers too. If one of them offers an identical snapshot, the transfer continues at
+//! the missing block. Meanwhile the sender [retains](super::retention) its snapshot and its log. A sender that is
+//! merely slow is [replaced](super::sources) by a much faster one.
 
 use super::{
     CatchUp,
@@ -75,7 +75,7 @@ pub(crate) struct Snapshots {
     receiving: Option<Receiving>,
     /// Received blocks that the node has not loaded into the new state yet.
     pending_events: VecDeque<SnapshotEvent>,
-    /// The member that was last asked for a snapshot.
+    /// The member from which a snapshot was last requested.
     last_source: Option<NodeId>,
     /// The blocks that each peer has requested. The disk is reading the first one.
     block_requests: BTreeMap<NodeId, VecDeque<(SnapshotMeta, u64)>>,
@@ -83,6 +83,7 @@ pub(crate) struct Snapshots {
     pub(super) installed_from: Option<NodeId>,
 }
 
+/// A snapshot that this replica is receiving.
 #[derive(Clone, Debug)]
 struct Receiving {
     meta: SnapshotMeta,
@@ -92,7 +93,7 @@ struct Receiving {
     /// The blocks from `next` on that were requested.
     requested: VecDeque<Block>,
     pipeline: Pipeline,
-    /// Since when the receiver has waited for the sender, and not for its own disk.
+    /// Since when the receiver has been waiting for the sender, as opposed to waiting for its own disk.
     waiting_since: Time,
     is_stalled: bool,
     search: SnapshotSearch,
@@ -100,7 +101,7 @@ struct Receiving {
 
 #[derive(Clone, Debug)]
 enum Block {
-    /// With the time of the request, and the number of blocks that were then in flight.
+    /// A requested block, with the time of the request and the number of blocks that were in flight at that time.
     InFlight(Time, usize),
     Arrived(Bytes),
 }
@@ -147,12 +148,12 @@ impl CatchUp {
             let is_overdue = context.now.since(waiting_since) >= member.timeout().max(self.fetches.fetch_timeout);
             let is_stalled = !requested.is_empty()
                 && (!member.links.is_known(from)
-                    || is_overdue && !self.may_be_in_flight(context, member, from, waiting_since));
+                    || is_overdue && !self.probe_if_in_flight(context, member, from, waiting_since));
             self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
-            self.probe(context, member, from);
+            self.probe_if_due(context, member, from);
         } else if let Some(from) = self.snapshots.installed_from.filter(|_| member.lacks_batches()) {
-            // Keeps the sender's log pinned.
-            self.probe(context, member, from);
+            // The probe keeps the sender's log pinned while this replica fetches it.
+            self.probe_if_due(context, member, from);
         } else {
             self.snapshots.installed_from = None;
         }
@@ -176,7 +177,7 @@ impl CatchUp {
             if requested_at < self.drained_before(peer) {
                 self.snapshots.forget_sample(peer);
             } else {
-                self.probe(context, member, peer);
+                self.probe_if_due(context, member, peer);
             }
         }
         let Some(Receiving { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
@@ -185,7 +186,7 @@ impl CatchUp {
                 context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
             Decision::Sample(peer) => {
-                // A fetch of zero pieces asks for a snapshot.
+                // A fetch of zero chunks is a request for a snapshot.
                 context.send_to(peer, self.new_fetch(member, member.commit_index().next(), 0));
             }
             Decision::Switch(peer, offered)
@@ -209,11 +210,13 @@ impl CatchUp {
         search: SnapshotSearch,
     ) {
         match &mut self.snapshots.receiving {
-            Some(it) if (it.meta, it.from) == (meta, from) => {
-                it.waiting_since = context.now;
-                it.is_stalled = false;
+            Some(receiving) if (receiving.meta, receiving.from) == (meta, from) => {
+                receiving.waiting_since = context.now;
+                receiving.is_stalled = false;
             }
-            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, context.now, search),
+            Some(receiving) if receiving.meta == meta => {
+                *receiving = Receiving::new(meta, from, receiving.next, context.now, search)
+            }
             _ => {
                 context.journal.build_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
                 self.begin_snapshot(member);
@@ -226,7 +229,8 @@ impl CatchUp {
         self.continue_receiving(context, member);
     }
 
-    /// Keeps the disk and the link busy. Aborts a transfer that is no longer needed.
+    /// Writes received blocks and requests further ones, so that both the disk and the link stay busy. Aborts a
+    /// transfer that is no longer needed.
     #[inline]
     pub fn continue_receiving(&mut self, context: &mut StepContext, member: &Member) {
         let Some(Receiving { meta, from, .. }) = self.snapshots.receiving else { return };
@@ -240,7 +244,8 @@ impl CatchUp {
     }
 
     /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
-    /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
+    /// for the disk use the memory that is reserved for one link's queue, because a member that is so far behind does
+    /// not fill that queue.
     fn request_blocks(&mut self, context: &mut StepContext, member: &Member, from: NodeId, meta: SnapshotMeta) {
         let lost_before = self.drained_before(from);
         let blocks_max = transfer_bytes_max(member) / meta.block as usize;
@@ -249,10 +254,10 @@ impl CatchUp {
             return;
         };
         for (number, block) in (*next..).zip(requested.iter_mut()) {
-            if let Block::InFlight(at, _) = block
-                && *at < lost_before
+            if let Block::InFlight(requested_at, _) = block
+                && *requested_at < lost_before
             {
-                *at = context.now;
+                *requested_at = context.now;
                 context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
             }
         }
@@ -260,8 +265,10 @@ impl CatchUp {
             search.record_idle(context.now.since(*waiting_since));
             *waiting_since = context.now;
         }
-        let room = (2 * blocks_max).saturating_sub(context.journal.pending_blocks()).min(blocks_max);
-        for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.chunks().min(room) as u64) {
+        let free_blocks = (2 * blocks_max).saturating_sub(context.journal.pending_blocks()).min(blocks_max);
+        for number in
+            *next + requested.len() as u64..meta.blocks().min(*next + pipeline.chunks().min(free_blocks) as u64)
+        {
             requested.push_back(Block::InFlight(context.now, requested.len() + 1));
             context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
         }
@@ -286,7 +293,7 @@ impl CatchUp {
         is_complete.then_some(receiving.meta)
     }
 
-    /// Aborts the transfer: the snapshot is damaged or no longer needed.
+    /// Aborts the transfer, because the snapshot is corrupted or no longer needed.
     pub fn abort_snapshot_transfer(&mut self, context: &mut StepContext) {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
         self.snapshots.pending_events.clear();
@@ -298,7 +305,7 @@ impl CatchUp {
         self.snapshots.block_requests.contains_key(&peer)
     }
 
-    /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
+    /// Starts to read the next block for `peer`. If that is impossible, the peer's requests are dropped.
     fn read_requested_block(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         let requests = self.snapshots.block_requests.entry(peer).or_default();
         requests.retain(|(meta, _)| context.journal.snapshot() == Some(meta));
@@ -308,7 +315,7 @@ impl CatchUp {
         }
     }
 
-    /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
+    /// Sends a block that the disk has read to the peer that requested it. After a failed read, the peer will retry.
     pub fn send_block(
         &mut self,
         context: &mut StepContext,
@@ -318,7 +325,7 @@ impl CatchUp {
         read: BlockRead,
     ) {
         let mut requests = self.snapshots.block_requests.iter_mut();
-        let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(meta, number))) else { return };
+        let Some((&to, requests)) = requests.find(|(_, queue)| queue.front() == Some(&(meta, number))) else { return };
         requests.pop_front();
         if let BlockRead::Done(data) = read {
             context.send_to(to, PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
@@ -346,7 +353,7 @@ impl Replica {
         self.member.paxos.observe_commit_index(meta.index);
         if self.catch_up.is_sampling_batches_of(from) {
             // The current source still has the batches, and the snapshot may be far larger than they are.
-            self.catch_up.judge_sample(&self.member, context.now, from, false);
+            self.catch_up.evaluate_sample(&self.member, context.now, from, false);
             return context.ignore(Ignored::Duplicate);
         }
         self.catch_up.on_fetch_response(&self.member, context.now, from);
@@ -364,7 +371,7 @@ impl Replica {
             if receiving.from != from && receiving.search.record_offer(context.now, from, meta) {
                 return context.send_to(from, PeerMessage::SnapshotAck { meta, next: 0 });
             }
-            // Only a newer snapshot of the sender interrupts a transfer that makes progress.
+            // A transfer that makes progress is interrupted only by a newer snapshot from the same sender.
             if receiving.from != from || receiving.meta == meta || receiving.meta.index > meta.index {
                 return context.ignore(Ignored::Duplicate);
             }
@@ -404,7 +411,9 @@ impl Replica {
         receiving.search.record_block();
         receiving.waiting_since = context.now;
         receiving.is_stalled = false;
-        while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
+        while let Some(Block::Arrived(data)) =
+            receiving.requested.pop_front_if(|block| matches!(block, Block::Arrived(_)))
+        {
             receiving.next += 1;
             context.journal.add_block(&data);
             self.catch_up.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
@@ -455,12 +464,12 @@ impl Replica {
         }
         offer_snapshot(context, &self.member, from);
         if self.replication.proposals().is_stalled_up_to(above) {
-            // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
-            // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
+            // The requesting peer can no longer vote at indexes up to `above`, or say which batches are committed
+            // there. After a new phase 1, this leader knows that those indexes are chosen, and needs no votes for them.
             let promised = self.member.promised();
             self.higher_promise_seen(context, promised);
         }
-        if self.member.paxos.peer_has_lost_state(from) {
+        if self.member.paxos.record_peer_lost_state(from) {
             self.conclude_promises(context);
         }
     }
@@ -469,7 +478,8 @@ impl Replica {
     pub(crate) fn snapshot_acked(&mut self, context: &mut StepContext, from: NodeId, meta: SnapshotMeta, next: u64) {
         self.member.links.record_lag(from, context.now);
         let Some(&newest) = context.journal.snapshot() else { return };
-        // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
+        // A request for an outdated snapshot pins the newest one. Otherwise this member might replace its snapshot each
+        // time before the peer has responded to the offer.
         self.catch_up.retention.block_requested(
             context.now,
             from,
@@ -490,7 +500,7 @@ impl Replica {
     }
 }
 
-/// Whether a snapshot is newer than the state here, or can replace a lost state.
+/// Whether a snapshot is newer than this member's state, or can replace its lost state.
 fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
     if member.paxos.has_lost_state() {
         meta.index >= member.log().last_evicted()

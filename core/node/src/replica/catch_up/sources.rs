@@ -1,4 +1,4 @@
-//! Replaces a slow source of a snapshot or of batches by a much faster one.
+//! Replaces a slow source of a snapshot or of batches with a much faster one.
 //!
 //! A member cannot tell from one transfer whether the source is slow or its own link is. So if a transfer takes long,
 //! the member requests a *sample* from another peer while the transfer goes on: one block of that peer's snapshot, or
@@ -18,7 +18,7 @@
 //! sampled block is discarded. A switch takes the same path as the replacement of a source that has stalled. A lost,
 //! late or repeated sample can at worst prevent a switch, or cause an unnecessary one.
 
-use super::{CatchUp, fetch::Fetch, peers::fetch_step};
+use super::{CatchUp, fetch::Fetch, peers::ring_rank};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     journal::SnapshotMeta,
@@ -29,15 +29,16 @@ use alloc::collections::BTreeMap;
 
 /// A peer replaces the source if it is at least this many times as fast.
 const SPEEDUP_MIN: u64 = 4;
-/// The most samples that are in flight. With two, one slow peer does not delay the discovery of a fast one.
+/// The maximum number of samples in flight. With two, one slow peer does not delay the discovery of a fast one.
 const SAMPLES_MAX: usize = 2;
 /// The pause before a peer is sampled again, as a multiple of the time that its sample took.
 const PAUSE_FACTOR: u64 = 64;
-/// The shortest such pause, in timeouts.
+/// The shortest such pause, in election timeouts.
 const PAUSE_TIMEOUTS: u64 = 8;
-/// Times below the heartbeat interval divided by this number say more about scheduling than about a link.
+/// Measured times below the heartbeat interval divided by this number are rounded up, because they say more about
+/// scheduling than about a link.
 const RESOLUTION_DIVISOR: u64 = 10;
-/// The largest sample of batches, in pieces. With default settings, that is the size of a snapshot's block.
+/// The largest sample of batches, in chunks. With default settings, that is the size of a snapshot's block.
 const SAMPLE_CHUNKS_MAX: u8 = 8;
 
 /// The time that a sample is assumed to have taken, if it was measured as `measured`.
@@ -169,7 +170,7 @@ impl SnapshotSearch {
         self.peers.remove(&peer);
     }
 
-    /// Decides how the transfer of `current` goes on, of which `missing` blocks have not arrived. `others` are the
+    /// Decides how to continue the transfer of `current`, of which `missing` blocks have not arrived. `others` are the
     /// peers that could replace the source.
     pub(super) fn decide(
         &mut self,
@@ -213,9 +214,9 @@ impl SnapshotSearch {
             return None;
         }
         let untried = others.iter().filter(|peer| !self.peers.contains_key(peer));
-        let next = untried.min_by_key(|peer| fetch_step(member, *peer));
+        let next = untried.min_by_key(|peer| ring_rank(member, *peer));
         if next.is_none() {
-            // A peer without a usable snapshot takes one when it is asked, so it is worth asking again.
+            // A peer without a usable snapshot takes one when it gets a request, so it is worth trying that peer again.
             self.peers.retain(|_, sample| !matches!(sample.stage, Stage::AwaitingOffer));
         }
         next
@@ -227,12 +228,12 @@ impl SnapshotSearch {
 /// The search for a faster source of batches.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FetchSearch {
-    /// The index that this member wants to reach. If it has not by `next_sample_at`, it requests a sample.
+    /// The index that this member wants to reach. If it has not reached it by `next_sample_at`, it requests a sample.
     goal: Index,
     next_sample_at: Time,
-    /// Until when each peer is not sampled again.
+    /// For each peer, the earliest time at which it may be sampled again.
     paused_until: BTreeMap<NodeId, Time>,
-    /// The peer that has proved much faster. It gets the fetches until it fails to deliver.
+    /// The peer that has proved much faster. All fetches go to that peer until it fails to deliver.
     pub(super) faster: Option<NodeId>,
 }
 
@@ -247,18 +248,18 @@ impl FetchSearch {
 }
 
 impl CatchUp {
-    /// Repeats the awaited fetch at another peer, if catching up takes long.
+    /// If catching up takes long, sends the outstanding fetch to a second peer as a sample.
     pub(super) fn sample_batches(&mut self, context: &mut StepContext, member: &Member) {
         let Some(source) = self.fetches.awaited else { return };
-        let Fetch { at, to, chunks, .. } = self.fetches.unanswered[&source];
+        let Fetch { at: sent_at, to, chunks, .. } = self.fetches.outstanding[&source];
         let search = &self.fetches.search;
         let is_behind = member.commit_index() < search.goal.min(to) && context.now >= search.next_sample_at;
-        let in_flight = self.fetches.unanswered.values().filter(|fetch| fetch.source_time.is_some()).count();
+        let in_flight = self.fetches.outstanding.values().filter(|fetch| fetch.source_time.is_some()).count();
         if !is_behind || chunks == 0 || in_flight >= SAMPLES_MAX || self.is_snapshot_arriving() {
             return;
         }
         // The timeout is twice the time of the last response.
-        let response_time = context.now.since(at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
+        let response_time = context.now.since(sent_at).max(Nanos(self.fetches.fetch_timeout.0 / 2));
         let sample_chunks = chunks.min(SAMPLE_CHUNKS_MAX);
         let source_time = Nanos(response_time.0 / u64::from(chunks)).times(sample_chunks.into());
         if source_time <= sample_time(member, Nanos::ZERO).times(SPEEDUP_MIN) {
@@ -266,22 +267,23 @@ impl CatchUp {
         }
         let is_due = |peer: &NodeId| search.paused_until.get(peer).is_none_or(|until| *until <= context.now);
         let candidates = self.idle_sources(member);
-        let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| fetch_step(member, *peer)) else { return };
+        let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| ring_rank(member, *peer)) else { return };
         self.fetches.search.next_sample_at = context.now + member.timeout();
         self.fetches.search.paused_until.insert(peer, context.now + pause_after(member, Nanos::ZERO));
         self.send_fetch(context, member, peer, to, sample_chunks, Some(source_time));
     }
 
-    /// Whether the fetch that `peer` has not responded to is a sample, and the source still works.
+    /// Whether the outstanding fetch from `peer` is a sample, and the current source has not timed out.
     pub(super) fn is_sampling_batches_of(&self, peer: NodeId) -> bool {
         self.fetches.awaited.is_some()
-            && self.fetches.unanswered.get(&peer).is_some_and(|fetch| fetch.source_time.is_some())
+            && self.fetches.outstanding.get(&peer).is_some_and(|fetch| fetch.source_time.is_some())
     }
 
-    /// Judges the response to a sample. Returns whether `peer` replaces the source; if not, ends the sample.
-    pub(super) fn judge_sample(&mut self, member: &Member, now: Time, peer: NodeId, has_batches: bool) -> bool {
-        let Fetch { at, source_time, .. } = self.fetches.unanswered[&peer];
-        let peer_time = sample_time(member, now.since(at));
+    /// Evaluates the response to a sample. Returns whether `peer` replaces the source. If it does not, the sample is
+    /// forgotten.
+    pub(super) fn evaluate_sample(&mut self, member: &Member, now: Time, peer: NodeId, has_batches: bool) -> bool {
+        let Fetch { at: sent_at, source_time, .. } = self.fetches.outstanding[&peer];
+        let peer_time = sample_time(member, now.since(sent_at));
         let is_faster = has_batches && source_time.is_some_and(|time| peer_time.times(SPEEDUP_MIN) < time);
         self.fetches.search.paused_until.insert(peer, now + pause_after(member, peer_time));
         if is_faster {

@@ -1,9 +1,9 @@
-//! How long a leader waits before it hands over to a member with a better role.
+//! How long a leader waits before it hands over leadership to a member whose configured role has a higher priority.
 //!
-//! A preferred member that crashes again and again, or whose disk stalls, would otherwise cost two changes of the
-//! leader each time. So after a member has lost office, or has failed to take it, the handover to it waits. Each repeat
-//! doubles the wait. Every member keeps this record, because any may lead next. It is volatile, and ends with the
-//! epoch.
+//! Without the wait, a preferred member that crashes repeatedly, or whose disk stalls, would cause two leader changes
+//! each time. So after a member has lost the leadership, or has failed to take it over, the next handover to it is
+//! delayed. Each further failure doubles the wait. Every member keeps this record, because any member may lead next.
+//! The record is kept only in memory, and is reset in each epoch.
 
 use crate::{
     configuration::role::ConfiguredRole,
@@ -12,45 +12,48 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A first wait of 30 s grows to 16 minutes.
+/// How often the wait doubles. A first wait of 30 s grows to 16 minutes.
 const DOUBLINGS_MAX: u32 = 5;
-/// After this many first waits without a failure (an hour), a member starts afresh.
+/// A member's failures are forgotten after this multiple of the first wait (one hour, if that wait is 30 s).
 const QUIET_WAITS: u64 = 120;
 
 #[derive(Clone, Debug)]
 pub(crate) struct HandoverBackoff {
     first_wait: Nanos,
     /// The member that last led, or was last asked to lead, with its role.
-    in_office: Option<(NodeId, ConfiguredRole)>,
-    /// For each member: its latest failure, and how often the wait has doubled.
+    last_leader: Option<(NodeId, ConfiguredRole)>,
+    /// For each member: the time of its latest failure, and how often the wait has doubled.
     failures: BTreeMap<NodeId, (Time, u32)>,
-    /// Until then, no handover begins.
+    /// No handover begins before this time.
     paused_until: Time,
 }
 
 impl HandoverBackoff {
     pub(crate) fn new(first_wait: Nanos) -> Self {
-        Self { first_wait, in_office: None, failures: BTreeMap::new(), paused_until: Time::ZERO }
+        Self { first_wait, last_leader: None, failures: BTreeMap::new(), paused_until: Time::ZERO }
     }
 
-    /// Records that `leader` leads, or is asked to. Its predecessor has failed, unless it gave way to a better role.
+    /// Records that `leader` leads, or has been asked to. That counts as a failure of the previous leader, unless the
+    /// new leader's role has a higher priority.
     pub(super) fn observe_leader(&mut self, now: Time, leader: NodeId, role: ConfiguredRole) {
-        let previous = self.in_office.replace((leader, role));
+        let previous = self.last_leader.replace((leader, role));
         if let Some((previous, _)) = previous.filter(|(id, previous_role)| *id != leader && *previous_role <= role) {
             let recent = self.failures.get(&previous);
-            let recent = recent.filter(|(at, _)| now.since(*at) < self.first_wait.times(QUIET_WAITS));
+            let recent = recent.filter(|(failed_at, _)| now.since(*failed_at) < self.first_wait.times(QUIET_WAITS));
             let doublings = recent.map_or(0, |(_, doublings)| DOUBLINGS_MAX.min(doublings + 1));
             self.failures.insert(previous, (now, doublings));
         }
     }
 
-    /// Holds back the handovers to all members, so that an operator's choice of a leader stays in force for a while.
+    /// Delays the handovers to all members, so that an operator's choice of a leader stays in force for a while.
     pub(super) fn pause(&mut self, now: Time) {
         self.paused_until = now + self.first_wait;
     }
 
+    /// Whether a handover to the member `to` may begin now.
     pub(super) fn allows(&self, now: Time, to: NodeId) -> bool {
-        let is_over = |(at, doublings): &(Time, u32)| now.since(*at) >= self.first_wait.times(1 << doublings);
+        let is_over =
+            |(failed_at, doublings): &(Time, u32)| now.since(*failed_at) >= self.first_wait.times(1 << doublings);
         now >= self.paused_until && self.failures.get(&to).is_none_or(is_over)
     }
 }
@@ -66,7 +69,7 @@ mod tests {
         Time::ZERO + Nanos::secs(seconds)
     }
 
-    /// The preferred member leads at this second, and loses office at once. Returns the seconds of its wait.
+    /// The preferred member leads at this second, and loses the leadership at once. Returns its wait in seconds.
     fn fail(backoff: &mut HandoverBackoff, second: u64) -> u64 {
         backoff.observe_leader(at(second), PREFERRED, ConfiguredRole::Preferred);
         backoff.observe_leader(at(second), VOTER, ConfiguredRole::Voter);
@@ -81,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn staying_in_office_or_giving_way_to_a_better_role_is_no_failure() {
+    fn staying_leader_or_handing_over_to_a_better_role_is_no_failure() {
         let mut backoff = HandoverBackoff::new(Nanos::secs(30));
         for (leader, role) in
             [(VOTER, ConfiguredRole::Voter), (VOTER, ConfiguredRole::Voter), (PREFERRED, ConfiguredRole::Preferred)]

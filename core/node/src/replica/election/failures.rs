@@ -4,40 +4,42 @@
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
-//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
-//! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
+//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains in
+//! place until a phase 1 quorum counts it as missing. If the follower hears from the leader again, it resumes
+//! following.
 //!
 //! # When a leader cannot commit
-//! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
-//! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
+//! A leader keeps leading while a phase 2 quorum acknowledges its heartbeats, even if some disks of that quorum accept
+//! no writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
 //! leader as missing. So a follower also counts its leader as missing once a batch that it has accepted stays
-//! uncommitted for two vote timeouts. Such a leader is called *stalled*. A stall has no effect until
-//! another member starts a pre-vote. Until then, the leader continues to answer reads. If the lease that the follower
-//! has granted to the leader keeps the follower from supporting the pre-vote, the follower stops renewing the lease.
+//! uncommitted for two vote timeouts. Such a leader is called *stalled*. A stall has no effect until another member
+//! starts a pre-vote. Until then, the leader continues to serve reads. If the lease that the follower has granted to
+//! the leader keeps the follower from supporting the pre-vote, the follower stops renewing the lease.
 //!
 //! In an asymmetric partition, a follower receives the leader's messages but its replies are lost. If such a follower
 //! still gets retransmissions of the batch that stays uncommitted, the leader lacks its acceptance. So that follower
-//! starts the pre-vote itself. The follower answers no heartbeat until the batch is committed or the retransmissions
-//! end. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote can stop a leader
-//! from answering reads even if no other member can be elected.
+//! starts the pre-vote itself. The follower acknowledges no heartbeat until the batch is committed or the
+//! retransmissions stop. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote
+//! can stop a leader from serving reads even if no other member can be elected.
 //!
 //! # A leader whose disk stalls
-//! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
-//! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
-//! because their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes
-//! and answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
-//! members that acknowledge its heartbeats. A member that restarts after losing its disk does not vote (H12), so every
-//! phase 1 quorum still includes a member that remembers its promise.
+//! The leader steps down if the others can commit without it. A committed entry that is not yet durable on the leader
+//! proves that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot
+//! commit, because their disks are full or have failed too, no other member could lead either. So the leader stays: it
+//! rejects writes and serves reads. Reads need no disk. The leader's view was durable before it led, and so were the
+//! promises of the members that acknowledge its heartbeats. A member that restarts after losing its disk does not vote
+//! (H12), so every phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
-//! [pace](super::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk
-//! lags a vote timeout behind the disks of the other members.
+//! [pace](super::pace) of the fastest quorum. Within that time, the leader steps down only if its own disk lags a vote
+//! timeout behind the disks of the other members.
 //!
-//! # Harmless silence
-//! Heartbeats may wait behind bulk data. Such data does not prove that its sender still leads or follows, so it counts
-//! as contact only for [`Member::bulk_grace_period`] after the last message that did. It grants no lease and confirms
-//! no read. A member is also silent while it executes a batch that touches millions of keys. All members have that
-//! batch, so each estimates the time itself, and tolerates the silence of the others for that long.
+//! # Silence that is not a failure
+//! Heartbeats may be queued behind bulk data. Such data does not prove that its sender still leads or follows, so it
+//! counts as contact only for [`Member::bulk_grace_period`] after the last message that did prove it. Bulk data grants
+//! no lease and confirms no read. A member is also silent while it executes a batch that touches millions of keys. All
+//! members have that batch, so each estimates the execution time itself, and tolerates the silence of the others for
+//! that long.
 
 use super::{Election, timer::Evidence};
 use crate::{
@@ -67,7 +69,7 @@ pub(crate) struct LeaderProgress {
     pub(super) has_stopped_renewing: bool,
     /// Whether the stalled leader has retransmitted the batch of `next` after this follower reported its acceptance.
     was_retransmitted: bool,
-    /// Until this time the follower ignores its leader. Otherwise the leader's messages would end the pre-vote and
+    /// Until this time the follower ignores its leader. Otherwise the leader's messages would cancel the pre-vote and
     /// renew the lease.
     ignores_leader_until: Time,
 }
@@ -80,7 +82,7 @@ impl LeaderProgress {
 
 impl Election {
     /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
-    /// answers it.
+    /// responds to it.
     pub(crate) fn misses_leader(&self, member: &Member, now: Time) -> bool {
         match member.paxos.role() {
             Role::Leader(leader) => !self.has_followers(member, leader, now),
@@ -100,11 +102,11 @@ impl Election {
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
-    pub(super) fn has_given_up_leader(&mut self, context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
+    pub(super) fn track_leader_progress(&mut self, context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
         let next = (member.promised(), member.commit_index().next());
         let is_uncommitted =
             member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.promised());
-        // A member whose own disk stalls never gives up its leader, because it cannot support another one.
+        // A member whose own disk stalls never gives up on its leader, because it could not vote for another one.
         if next != self.progress.next || !is_uncommitted || is_disk_stalled(context, member, catch_up) {
             self.progress = LeaderProgress { next, ..LeaderProgress::new(context.now) };
         }
@@ -122,11 +124,11 @@ impl Election {
     }
 
     /// Called before the batch of an `Accept` is stored. Triggers an election if the message shows that the leader is
-    /// stalled and does not hear this follower. Two retransmissions are needed as evidence, because the first may have
-    /// crossed the acceptance in transit. A repeated `Delegate` is no evidence: the acceptance went to another
-    /// delegate, not to the leader.
+    /// stalled and does not receive this follower's messages. Two retransmissions are needed as evidence, because the
+    /// first may have crossed the acceptance in transit. A repeated `Delegate` is no evidence, because the acceptance
+    /// went to another delegate, not to the leader.
     #[inline]
-    pub(crate) fn detect_unheard_acceptance(
+    pub(crate) fn detect_lost_acceptance(
         &mut self,
         context: &mut StepContext,
         member: &Member,
@@ -149,7 +151,8 @@ impl Election {
         }
     }
 
-    /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
+    /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats are not
+    /// acknowledged.
     #[inline]
     pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
         now < self.progress.ignores_leader_until && self.progress.next == (view, member.commit_index().next())
@@ -157,7 +160,8 @@ impl Election {
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, member: &Member, leader: &Leader, now: Time) -> bool {
-        // The followers may still sync their promises, and on a slow disk those wait behind the promises to a rival.
+        // A new leader gets extra time. Its followers may still be syncing their promises, and on a slow disk those are
+        // queued behind their promises to a rival candidate.
         let is_new = now.since(leader.elected_at) + member.options.election_timeout < member.vote_timeout().times(2);
         is_new || now < self.timer.busy_until() || is_acknowledged(member, leader, now)
     }
@@ -182,10 +186,11 @@ impl Replica {
             Role::Follower if self.member.followed_leader == Some(peer) => {
                 self.election.observe(context, Evidence::BulkDataMoved)
             }
-            // In a new epoch, a member promises only once it has fetched all entries of the old one.
+            // A peer that has not promised yet may be fetching from this candidate: in a new epoch, a member promises
+            // only once it has all entries of the old one.
             Role::Candidate(candidate)
                 if self.catch_up.fetches_omitted_from(peer)
-                    || candidate.since >= now - grace && !self.member.paxos.has_heard(peer) =>
+                    || candidate.since >= now - grace && !self.member.paxos.has_reply_from(peer) =>
             {
                 self.election.observe(context, Evidence::CandidacyAdvanced);
             }
@@ -193,14 +198,14 @@ impl Replica {
         }
     }
 
-    /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
-    /// causes no election and no step-down. A broken link can still cause either.
-    pub fn expect_pause(&mut self, now: Time, time: Nanos) {
-        self.election.timer.expect_pause(now, time);
+    /// Expects the members to be silent for `duration` from now, because they are executing a long batch. Their silence
+    /// then causes no election and no step-down. A broken link can still cause either.
+    pub fn expect_pause(&mut self, now: Time, duration: Nanos) {
+        self.election.timer.expect_pause(now, duration);
     }
 }
 
-/// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
+/// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the response timeout.
 pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bool {
     let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < member.response_timeout());
     let acked: NodeSet = recent.map(|(node, _)| *node).collect();
@@ -210,7 +215,7 @@ pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bo
 /// Whether the disk is stalled, which means one of the following:
 /// - It accepts no writes.
 /// - A write has taken a vote timeout longer than expected for its size.
-/// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
+/// - The log is full, and for a vote timeout the disk has had no space for a snapshot.
 pub fn is_disk_stalled(context: &StepContext, member: &Member, catch_up: &CatchUp) -> bool {
     if context.journal.is_blocked() {
         return true;
@@ -223,13 +228,14 @@ pub fn is_disk_stalled(context: &StepContext, member: &Member, catch_up: &CatchU
     Time::earlier(write_expected_at, full_since).is_some_and(|since| context.now.since(since) >= member.vote_timeout())
 }
 
-/// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
-/// (group commit) was already committed a vote timeout ago. Then the other members'
-/// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
-/// because members group their records into writes differently.
+/// Whether this leader's disk has not completed a write for a vote timeout, and every entry of the pending write (group
+/// commit) was already committed a vote timeout ago. Then the other members' disks are faster, whatever the size of the
+/// write. It is not enough that some of those entries were committed, because members group their records into writes
+/// differently.
 ///
-/// Members write their snapshots at different times, so a wait behind a snapshot is no sign of a slower disk. That wait
-/// is measured at this disk's best rate, so that a quick disk that hangs during a snapshot is still noticed soon.
+/// Members write their snapshots at different times, so waiting behind a snapshot is no sign of a slower disk. The time
+/// allowed for that is calculated from this disk's best rate, so that a fast disk that hangs during a snapshot is still
+/// detected soon.
 pub(super) fn is_disk_lagging(
     context: &StepContext,
     member: &Member,

@@ -1,5 +1,5 @@
-//! Heartbeats (`Heartbeat`, `HeartbeatAck`). They show followers that the leader is alive, and the leader that a
-//! quorum follows. They also carry the commit index, confirm [reads](crate::replica::reads) and renew leases.
+//! Heartbeats (`Heartbeat`, `HeartbeatAck`). They show the followers that the leader is alive, and show the leader that
+//! a quorum follows it. They also carry the commit index, confirm [reads](crate::replica::reads) and renew leases.
 
 use super::failures::{is_disk_lagging, is_disk_stalled};
 use crate::{
@@ -36,17 +36,17 @@ impl Replica {
         let interval = self.member.options.heartbeat_for(self.member.paxos.configuration());
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.next_heartbeat_at = context.now + interval;
-        leader.sample(commit_index, context.now, vote_timeout);
+        leader.sample_commit_index(commit_index, context.now, vote_timeout);
         leader.is_disk_stalled = is_stalled;
         if is_idle && !is_stalled {
             leader.clock.advance(context.now);
         }
         if is_idle && is_stalled && !is_alone {
-            leader.fill_until(Some(next_index));
+            leader.raise_fill_until(Some(next_index));
         }
         // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
         // until it has applied an entry.
-        leader.fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
+        leader.raise_fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
         let Some(leader) = self.member.paxos.leader() else { return };
         if !self.election.has_followers(&self.member, leader, context.now) {
             return self.become_follower(context, StepDown::NoQuorum);
@@ -93,7 +93,7 @@ impl Replica {
         }
         self.adopt_view(context, view, Some(view.node));
         self.election.backoff.observe_leader(context.now, from, self.member.role_of(from));
-        if self.election.has_given_up_leader(context, &self.member, &self.catch_up) {
+        if self.election.track_leader_progress(context, &self.member, &self.catch_up) {
             return self.learn_commit_index(context, commit);
         }
         assert!(
@@ -129,8 +129,9 @@ impl Replica {
         let Some(leader) = self.member.paxos.leader().filter(|leader| leader.view == view) else {
             return context.ignore(Ignored::OldView);
         };
-        // Only another leader can have committed more. If that was an earlier one, an old copy of a disk has hidden its
-        // entries from this election. The follower would then confirm stale reads, and accept nothing, for ever.
+        // If the follower has committed more than this leader can have, another leader committed those entries. That
+        // may even have been an earlier leader, if an old copy of a data directory hid its entries from this election.
+        // Unless this leader steps down, the follower would forever confirm stale reads and accept nothing.
         let has_delegates = self.member.options.delegate != Delegate::None;
         let committable = if has_delegates { leader.next_index().minus(1) } else { commit_index };
         let has_recovered = self.member.paxos.has_recovered();
@@ -149,7 +150,7 @@ impl Replica {
         ack.is_repairing = incomplete_until.is_some();
         ack.can_lead = can_lead;
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
-        leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
+        leader.raise_fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(context, from, checkpoint);
         if let Some(leader) = self.member.paxos.leader() {
             self.reads.confirm_acknowledged(context, &self.member, leader);

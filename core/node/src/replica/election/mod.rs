@@ -1,8 +1,8 @@
 //! Elections: when a leader counts as gone, who campaigns next, and when a leader steps down.
 //!
-//! [`Election`] owns the timer, the evidence against the leader, and a transfer in progress. The handlers ask
-//! [`crate::paxos`] to campaign, to promise, to lead or to resign. That is safe at any time, except while a
-//! [lease](super::reads::lease) forbids it.
+//! [`Election`] owns the election timer, the evidence that the leader has failed, and any leadership transfer in
+//! progress. The handlers call [`crate::paxos`] to campaign, to promise, to lead or to resign. That is safe at any
+//! time, except while a [lease](super::reads::lease) forbids it.
 //!
 //! # The pre-vote (`PreVote`)
 //! A member counts its leader as *missing* if it believes that the leader has failed. A pre-vote changes no state. It
@@ -11,13 +11,15 @@
 //! contain a phase 2 quorum, so a node that could not commit anything does not become the leader.
 //!
 //! # When a member is far behind
-//! Unlike in Raft, a member with a short log can collect promises. But it must catch up before it leads, and that time
-//! grows with the data. So a pre-vote carries the commit index. A member that is far ahead and can lead says so, and
-//! starts its own pre-vote. The asker yields, but only once until there is a leader, because the other may fail.
+//! Unlike in Raft, a member with a short log can collect promises. But it must catch up before it leads, and that takes
+//! longer the more data it lacks. So a pre-vote carries the commit index. A member that is far ahead and can lead says
+//! so in its reply, and starts its own pre-vote. The first member then yields. It does so only once until there is a
+//! leader, because the other member may fail.
 //!
-//! # After a leader has stepped down for its disk
-//! A slow disk may store a promise in time, and then lag again. So that member *gives way*: for a while, its pre-votes
-//! lead to no candidacy. It still sends them, so that its followers stop counting its bulk data as contact.
+//! # After a leader has stepped down because of its disk
+//! A slow disk may store a promise in time, and then lag again. So that member *gives way* to the others: for a while,
+//! it does not campaign even if it wins a pre-vote. It still sends pre-votes, so that its former followers stop
+//! counting its bulk data as contact with a leader.
 
 mod backoff;
 pub(super) mod eligibility;
@@ -50,19 +52,19 @@ use rand_chacha::ChaCha8Rng;
 use timer::{ElectionTimer, Evidence};
 use transfer::Handover;
 
-/// For how many answer timeouts a member gives way. Its first pre-vote takes up to two, and so does the followers' wait
-/// after it. Then the member may campaign again, because the others may be unable to lead.
+/// For how many response timeouts a member gives way. Up to two pass before its first pre-vote, and up to two more
+/// while the followers wait after that. Then the member may campaign again, because the others may be unable to lead.
 const GIVE_WAY_TIMEOUTS: u64 = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     timer: ElectionTimer,
     progress: LeaderProgress,
-    /// The highest round of any view seen in a message. A candidacy takes the next one.
+    /// The highest round of any view seen in a message. The next candidacy uses the round after it.
     highest_round: u64,
-    /// Whether this member has left an election to another since there last was a leader.
+    /// Whether this member has yielded to a member that is far ahead, since there last was a leader.
     has_yielded: bool,
-    /// Until this time, or until there is a leader, this member leaves elections to members with quicker disks.
+    /// Until this time, or until there is a leader, this member leaves elections to members with faster disks.
     gives_way_until: Time,
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
@@ -100,7 +102,7 @@ impl Election {
         self.timer.deadline(member.response_timeout(), member.vote_timeout(), member.followed_leader.is_some())
     }
 
-    /// A new epoch may bring new roles and new disks, so earlier failures no longer delay a handover.
+    /// Resets the handover backoff, because a new epoch may bring new roles and new disks.
     pub(super) fn enter_epoch(&mut self, options: &Options) {
         self.backoff = HandoverBackoff::new(options.durations.handover_wait);
     }
@@ -139,7 +141,8 @@ impl Replica {
         if can_lead(context, &self.member, &self.catch_up) {
             self.start_pre_vote(context);
         } else if self.member.votes() {
-            // A pre-vote would have told the others of this epoch. Those that can lead may not have entered it yet.
+            // This member sends no pre-vote, which would have told the others about this epoch. So it reports its
+            // status instead, because the members that can lead may not have entered the epoch yet.
             report_status(context, &self.member, self.member.others());
         }
     }
@@ -201,8 +204,8 @@ impl Replica {
             return self.become_follower(context, StepDown::Overtaken);
         }
         if promised > view {
-            // The peer has promised a higher view, so ask again with a view above it. The round grows each time, so
-            // this terminates.
+            // The peer has promised a higher view, so repeat the pre-vote with a view above it. The round grows each
+            // time, so this terminates.
             return self.start_pre_vote(context);
         }
         pre_vote.replied.insert(from);
@@ -212,6 +215,7 @@ impl Replica {
         self.conclude_pre_vote(context);
     }
 
+    /// Campaigns if the replies so far satisfy both conditions of the pre-vote.
     fn conclude_pre_vote(&mut self, context: &mut StepContext) {
         let Role::PreCandidate(pre_vote) = self.member.paxos.role() else { return };
         let quorums = self.member.quorums();

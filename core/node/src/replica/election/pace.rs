@@ -1,16 +1,17 @@
 //! Measures round trips and syncs (`Ping`, `Pong`), and derives the timeouts from them.
 //!
-//! The *pace* of a member is its round trip from here and the duration of its syncs. A sync in progress counts with
-//! the time that it has taken so far, so a timeout grows before it expires. Timeouts follow the quickest members that
-//! contain a quorum of each phase. So one slow member slows nobody down, and a slow leader gives way only if a quorum
-//! is measurably quicker.
+//! The *pace* of a member is its round-trip time from this member, and the duration of its syncs. A sync in progress
+//! counts with the time that it has taken so far, so a timeout grows before it expires. The timeouts follow the fastest
+//! members that contain a quorum of each phase. So one slow member does not slow down the others, and a slow leader is
+//! replaced only if a quorum is measurably faster.
 //!
-//! Members ping often while something is slow or stuck, so timeouts shrink as soon as things are quick again. They
-//! ping rarely under load, and never in a quick, idle cluster.
+//! Members ping often while something is slow or stuck, so the timeouts shrink as soon as the cluster is fast again.
+//! They ping rarely under load, and never in a fast, idle cluster.
 //!
 //! # Why it is safe
-//! A measurement moves only timeouts, and no vote, read or lease depends on one. Nothing is durable. A repeated or
-//! overtaken `Pong` is ignored. If all are lost, the timeouts return to `election_timeout`.
+//! A measurement changes only timeouts, and the safety of votes, reads and leases does not depend on those. No
+//! measurement is stored on disk. A duplicated or reordered `Pong` is ignored. If all pongs are lost, the timeouts
+//! return to `election_timeout`.
 
 use super::{
     peer_paces::Pace,
@@ -30,30 +31,33 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// A round trip or a sync of more than this many election timeouts is a failure, not slowness. The log and the
-/// identity share a disk, so a sync of 5 s may first wait for another one.
+/// A round trip or a sync that takes more than this many election timeouts counts as a failure, not as slowness. The
+/// limit is high because the log and the identity record share a disk, so a sync of 5 s may first have to wait for
+/// another one.
 const SLOWNESS_MAX: u64 = 24;
-/// Pings are this much more frequent than election timeouts if something is slow, and this much rarer otherwise.
+/// If something is slow, a member pings this many times per election timeout. Otherwise it pings once in this many
+/// election timeouts.
 const PING_FACTOR: u64 = 4;
 
-/// The pace of the quickest members that contain a quorum of each phase, or else of all. Zero if they cannot commit,
-/// because then no wait is long enough.
+/// The pace of the fastest members that contain a quorum of each phase, or of all `members` if they do not contain
+/// both. It is zero if they lack a phase 2 quorum, because then no wait would be long enough to commit.
 fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace {
     members.sort_by_key(|(_, pace)| pace.vote_timeout());
-    let mut quickest = NodeSet::EMPTY;
+    let mut fastest = NodeSet::EMPTY;
     let mut pace = Pace::default();
     for (id, Pace { round_trip, sync }) in members {
-        quickest.insert(id);
+        fastest.insert(id);
         pace = Pace { round_trip: pace.round_trip.max(round_trip), sync: pace.sync.max(sync) };
-        if quorums.has_phase1_quorum(quickest) && quorums.has_phase2_quorum(quickest) {
+        if quorums.has_phase1_quorum(fastest) && quorums.has_phase2_quorum(fastest) {
             break;
         }
     }
-    if quorums.has_phase2_quorum(quickest) { pace } else { Pace::default() }
+    if quorums.has_phase2_quorum(fastest) { pace } else { Pace::default() }
 }
 
 impl Member {
-    /// How long a peer may be silent. It needs no disk, so slow disks do not delay the detection of a dead leader.
+    /// How long a peer may be silent. A response needs no sync, so slow disks do not delay the detection of a dead
+    /// leader.
     pub(crate) fn response_timeout(&self) -> Nanos {
         self.options.election_timeout.max(self.paces.quorum.response_timeout())
     }
@@ -70,19 +74,21 @@ impl Member {
 
     /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
     pub fn timeout(&self) -> Nanos {
-        // The leader may be further away than the quickest quorum.
+        // The leader may be further away than the fastest quorum.
         let leader = self.followed_leader.and_then(|leader| self.paces.peers.get(&leader));
         self.vote_timeout().max(leader.map_or(Nanos::ZERO, |leader| leader.delay().times(2)))
     }
 }
 
 impl Replica {
-    /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
-    pub(crate) fn measure_pace(&mut self, context: &mut StepContext, late: Nanos) {
+    /// Updates the timeouts, and pings the members if that is due. `lateness` is how late the retry timer has fired.
+    pub(crate) fn measure_pace(&mut self, context: &mut StepContext, lateness: Nanos) {
         let timeout = self.member.options.election_timeout;
-        // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
-        let is_throttled = (self.member.options.heartbeat..timeout.times(2)).contains(&late);
-        let pause = if is_throttled { late + self.member.retry_interval() } else { Nanos::ZERO };
+        // A late timer shows that this process is being throttled. Round trips would not show that, because processes
+        // that are throttled together respond quickly whenever they run. A pause of two election timeouts or more is an
+        // outage.
+        let is_throttled = (self.member.options.heartbeat..timeout.times(2)).contains(&lateness);
+        let pause = if is_throttled { lateness + self.member.retry_interval() } else { Nanos::ZERO };
         self.member.paces.own_pause.record(context.now, timeout.times(2), pause);
         self.measure_own_sync(context);
         let is_slow = self.update_timeouts(context.now);
@@ -108,12 +114,12 @@ impl Replica {
         }
     }
 
-    /// Returns whether any member is too slow for `election_timeout`.
+    /// Recomputes the pace of the fastest quorum. Returns whether any member is too slow for `election_timeout`.
     fn update_timeouts(&mut self, now: Time) -> bool {
         self.member.paces.peers.retain(|_, peer| now < peer.expires_at);
         let voters = if self.member.votes() { self.member.reachable() } else { self.member.links.verified() };
         let voters = voters.difference(self.member.quorums().readers().without(self.member.id));
-        let working = || self.member.paces.working(self.member.id).filter(|(id, _)| voters.contains(*id));
+        let working = || self.member.paces.working_members(self.member.id).filter(|(id, _)| voters.contains(*id));
         let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.member.options.election_timeout);
         let pace = is_slow.then(|| quorum_pace(working().collect(), self.member.quorums()));
         self.member.paces.quorum = pace.unwrap_or_default();
@@ -145,7 +151,7 @@ impl Replica {
     ) {
         let round_trip = context.now.since(ping.sent).max(pause);
         let timeout = self.member.options.election_timeout;
-        let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
+        let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.acked_ping_sent_at < ping.sent);
         let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
             return context.ignore(Ignored::Unsolicited);
@@ -153,9 +159,9 @@ impl Replica {
         let peer = self.member.paces.peers.entry(from).or_default();
         peer.round_trip.record(context.now, timeout, context.now.since(ping.sent));
         peer.pause = pause;
-        // One lost packet stalls a TCP connection for about a round trip.
         peer.sync = sync;
-        peer.answered = ping.sent;
+        peer.acked_ping_sent_at = ping.sent;
+        // Allow an extra round trip, because one lost packet stalls a TCP connection for about that long.
         peer.expires_at = context.now + round_trip + timeout.times(2);
         self.update_timeouts(context.now);
     }
@@ -171,7 +177,7 @@ mod tests {
         cluster().take(0).with_test_context(|replica, context| {
             let limit = replica.member.options.election_timeout.times(SLOWNESS_MAX);
             let ping = Ping { incarnation: replica.member.incarnation, sent: context.now, is_candidate: false };
-            for (sync, is_measured) in [(limit, true), (limit + Nanos::nanos(1), false)] {
+            for (sync, is_measured) in [(limit, true), (limit + Nanos(1), false)] {
                 replica.member.paces = Paces { pinged_at: context.now, ..Paces::default() };
                 replica.pong_received(context, NodeId(1), ping, Nanos::ZERO, Some(sync));
                 assert_eq!(replica.member.paces.peers.contains_key(&NodeId(1)), is_measured);

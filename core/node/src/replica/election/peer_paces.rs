@@ -14,7 +14,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Twice the time of a plain answer.
+    /// Twice the time of a response that needs no sync.
     pub(super) fn response_timeout(self) -> Nanos {
         self.round_trip.times(2)
     }
@@ -25,16 +25,18 @@ impl Pace {
     }
 }
 
+/// The measurements of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Peer {
     pub(super) round_trip: RecentMax,
-    /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
+    /// The peer's longest recent pause. The peer already reports a recent maximum, so the value is kept out of
+    /// `round_trip`, where it would be remembered twice as long.
     pub(super) pause: Nanos,
-    /// `None` if the disk has failed.
+    /// The duration of the peer's syncs; `None` if its disk has failed.
     pub(super) sync: Option<Nanos>,
-    /// When the newest answered ping was sent.
-    pub(super) answered: Time,
-    /// From then on, the peer counts as gone.
+    /// When this member sent the newest ping to which the peer has responded.
+    pub(super) acked_ping_sent_at: Time,
+    /// Unless another `Pong` arrives, these measurements are dropped at this time.
     pub(super) expires_at: Time,
 }
 
@@ -46,12 +48,12 @@ impl Peer {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Paces {
-    /// The pace of the quickest quorum; zero while `election_timeout` is enough for every member.
+    /// The pace of the fastest quorum; zero while `election_timeout` is enough for every member.
     pub(super) quorum: Pace,
     pub(super) peers: BTreeMap<NodeId, Peer>,
-    /// `None` if the disk has failed.
+    /// The duration of this member's syncs; `None` if its disk has failed.
     pub(super) own_sync: Option<RecentMax>,
-    /// How long this process did not run.
+    /// The longest recent period in which this process did not run.
     pub(super) own_pause: RecentMax,
     pub(super) pinged_at: Time,
     /// The first uncommitted index at the previous retry, if the log had one.
@@ -63,10 +65,10 @@ impl Paces {
         self.peers.remove(&peer);
     }
 
-    /// The members that answer and have a working disk.
-    pub(super) fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
-        let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
+    /// The members that respond and have a working disk, with their paces.
+    pub(super) fn working_members(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
+        let own_pace = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
         let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
-        self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
+        self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own_pace)
     }
 }

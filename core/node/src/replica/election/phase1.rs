@@ -1,5 +1,5 @@
-//! The messages of phase 1 (`Prepare`, `Promise`), and the reaction to a higher promise elsewhere (`Reject`).
-//! [`crate::paxos`] has the rules, and [`crate::replica::catch_up`] gets what a candidate lacks.
+//! The messages of phase 1 (`Prepare`, `Promise`), and the reaction to a peer's higher promise (`Reject`). The rules
+//! are in [`crate::paxos`], and [`crate::replica::catch_up`] fetches what a candidate lacks.
 //!
 //! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
 //! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
@@ -28,10 +28,11 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 
 impl Election {
-    /// Called when this node's candidacy, if it has one, times out or is preempted. `role` is its role until then.
+    /// Called when this node's candidacy, if it has one, times out or is preempted. `role` is the role that the node is
+    /// leaving.
     pub(crate) fn count_failed_candidacy(&mut self, context: &mut StepContext, member: &Member, role: &Role) {
-        // A quick failure is no sign of slow links or disks, and jitter resolves it.
-        if matches!(role, Role::Candidate(it) if context.now.since(it.since) >= member.vote_timeout()) {
+        // A candidacy that fails early is no sign of slow links or disks, and the jitter of the timer resolves it.
+        if matches!(role, Role::Candidate(candidate) if context.now.since(candidate.since) >= member.vote_timeout()) {
             self.observe(context, Evidence::CandidacyTooSlow);
         }
     }
@@ -40,7 +41,7 @@ impl Election {
 impl Replica {
     // ---- The candidate.
 
-    /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
+    /// Promises `view`, which this node owns, and requests promises from the peers once its own promise is durable.
     pub(crate) fn campaign(&mut self, context: &mut StepContext, view: View) {
         assert!(
             context.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
@@ -52,6 +53,7 @@ impl Replica {
         self.withheld.push(context.journal, campaign.map(Effect::Candidacy));
     }
 
+    /// Sends `Prepare`, now that the candidate's own promise is durable.
     pub(crate) fn candidacy_durable(&mut self, context: &mut StepContext, campaign: Campaign) {
         let Some(from) = self.member.paxos.prepare(context, campaign) else { return };
         self.election.observe(context, Evidence::OwnPromiseSynced);
@@ -59,10 +61,10 @@ impl Replica {
         self.conclude_promises(context);
     }
 
-    /// Retransmits `Prepare` to peers whose answer is not complete.
+    /// Retransmits `Prepare` to the peers whose reply is not complete.
     pub(crate) fn retry_promises(&mut self, context: &mut StepContext) {
         for peer in self.member.others().iter() {
-            if let Some(from) = self.member.paxos.unreported(peer) {
+            if let Some(from) = self.member.paxos.first_unreported_index(peer) {
                 context.send_to(peer, prepare(&self.member.paxos, from));
             }
         }
@@ -74,7 +76,7 @@ impl Replica {
         let promise = chunk.promise();
         let storable_until = self.member.log().last().plus(self.member.options.limits.log_gap_entries as u64);
         let view = promise.view;
-        if !self.member.paxos.collects(view) {
+        if !self.member.paxos.is_collecting_promises(view) {
             return context.ignore(Ignored::Unsolicited);
         }
         if context.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
@@ -87,19 +89,20 @@ impl Replica {
             }
             return context.ignore(Ignored::OutOfRange);
         }
-        if let Err(why) = self.member.paxos.collect(chunk) {
-            return context.ignore(why);
+        if let Err(reason) = self.member.paxos.collect(chunk) {
+            return context.ignore(reason);
         }
-        let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(context) };
+        let Some(next) = self.member.paxos.first_unreported_index(from) else { return self.conclude_promises(context) };
         context.send_to(from, prepare(&self.member.paxos, next));
         // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
         // keep-alive to the members whose promises are complete, so that they do not start an election.
-        let finished = self.member.others().iter().filter(|peer| self.member.paxos.unreported(*peer).is_none());
+        let finished =
+            self.member.others().iter().filter(|peer| self.member.paxos.first_unreported_index(*peer).is_none());
         context.send_with(finished.collect(), || PeerMessage::BatchesAsk { view, wanted: Vec::new() });
         self.election.observe(context, Evidence::CandidacyAdvanced);
     }
 
-    /// Becomes the leader if the answers so far decide every index.
+    /// Becomes the leader if the replies so far decide every index. Otherwise fetches whatever the decision needs.
     pub(crate) fn conclude_promises(&mut self, context: &mut StepContext) {
         let view = self.member.promised();
         let now = context.now;
@@ -156,7 +159,7 @@ impl Replica {
         });
         context.at_limit(Limit::PromiseBytes, bytes >= promise_bytes);
         if context.at_limit(Limit::PromiseEntries, has_more) {
-            // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
+            // The candidate is alive and will request the next chunk, so do not start an election in the meantime.
             self.election.observe(context, Evidence::CandidacyAdvanced);
         }
         let send = |promise| Effect::Send { to: from, message: Box::new(PeerMessage::Promise(Box::new(promise))) };
@@ -190,12 +193,13 @@ impl Replica {
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
     /// timeout. It does so only if a phase 2 quorum has recently acknowledged its heartbeats. A leader that was elected
-    /// by delayed promises may already have lost its followers, and then must not move. Without this condition two
-    /// leaders would depose each other for ever.
+    /// by delayed promises may already have lost its followers, and then must not move. Without this condition, two
+    /// leaders could depose each other forever.
     pub(crate) fn higher_promise_seen(&mut self, context: &mut StepContext, promised: View) {
         self.election.observe_view(promised);
         let Some(leader) = self.member.paxos.leader() else { return };
-        let renewed_recently = self.election.renewed_at.is_some_and(|at| context.now.since(at) < self.member.timeout());
+        let renewed_recently =
+            self.election.renewed_at.is_some_and(|renewed_at| context.now.since(renewed_at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently
             || !is_acknowledged(&self.member, leader, context.now)
@@ -208,7 +212,8 @@ impl Replica {
         context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
         self.election.abort_requested_transfer(context);
         let view = self.election.next_view(&self.member);
-        // Requests already proposed keep their indexes and their clients: recovery proposes them again.
+        // Requests that are already proposed keep their indexes and their clients, because the new view proposes them
+        // again.
         self.campaign(context, view);
     }
 }

@@ -1,9 +1,9 @@
-//! The election deadline. The replica reports [`Evidence`], and [`ElectionTimer`] answers when to start an election.
+//! The election deadline. The replica reports [`Evidence`], and [`ElectionTimer`] decides when to start an election.
 //!
-//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the quickest quorum.
-//! The *answer timeout* limits silence. The *vote timeout* limits each step of a candidacy, and doubles after a
-//! candidacy that was too slow. A deadline is computed when it is asked for, so a new measurement lengthens or shortens
-//! a wait in progress.
+//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the fastest quorum.
+//! The *response timeout* limits how long a peer may be silent. The *vote timeout* limits each step of a candidacy, and
+//! doubles after a candidacy that was too slow. The deadline is computed on demand, so a new measurement also lengthens
+//! or shortens a wait that is in progress.
 //!
 //! No timeout is needed for safety. [Leases](crate::replica::reads::lease) have their own fixed times.
 
@@ -20,18 +20,20 @@ const EXECUTION_TIME_MAX: Nanos = Nanos::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 pub(super) const BULK_GRACE_TIMEOUTS: u64 = 16;
 
+/// An observation that moves the election deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// The member begins to wait for a message: of a leader, or an answer to a pre-vote.
+    /// The member begins to wait for a message from a leader, or for the replies to a pre-vote.
     WaitBegan,
+    /// A message from the leader has arrived.
     LeaderHeard,
     /// Bulk data moves on the link to the leader. Heartbeats may be queued behind it.
     BulkDataMoved,
     /// The leader has sent a pre-vote, so its bulk data no longer shows that it leads.
     LeaderResigned,
-    /// The link to the leader broke, so its process may have ended.
+    /// The link to the leader broke, so the leader's process may have exited.
     LinkBroke,
-    /// There is nobody to wait for.
+    /// There is no leader to wait for, so an election is due at once.
     NoLeader,
     /// A lease forbids a candidacy before this time.
     LeasedUntil(Time),
@@ -39,14 +41,16 @@ pub(crate) enum Evidence {
     CandidateHeard,
     /// A candidacy has begun or made progress: this member's own, or the one that it has promised.
     CandidacyAdvanced,
-    /// This candidate's own promise is durable. The others get the whole timeout for theirs.
+    /// This candidate's own promise is durable. The timeout restarts, so that the others have all of it for their
+    /// promises.
     OwnPromiseSynced,
     /// This member's candidacy has failed after a vote timeout or more.
     CandidacyTooSlow,
+    /// There is a leader again.
     ElectionEnded,
 }
 
-/// Decides which timeout applies.
+/// What the member is waiting for. That decides which timeout applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Awaited {
     #[default]
@@ -59,19 +63,20 @@ enum Awaited {
 pub(crate) struct ElectionTimer {
     heartbeat: Nanos,
     election_timeout: Nanos,
-    /// The deadline in a quick cluster.
+    /// The deadline in a fast cluster, where both timeouts equal `election_timeout`.
     deadline: Time,
     waits_for: Awaited,
     /// When the current wait began.
     restarted_at: Time,
     /// When this member last heard from its leader.
     last_contact: Time,
-    /// If the link to the leader is broken: by when it would be back, had only the link failed.
+    /// Set while the link to the leader is broken: the time by which the link would be back, if the leader is still
+    /// alive.
     reconnect_by: Option<Time>,
     /// Until this time, bulk data from the leader counts as contact.
     bulk_contact_until: Time,
     busy_until: Time,
-    /// The candidacies that were too slow since there last was a leader.
+    /// The number of candidacies that were too slow since there last was a leader.
     slow_candidacies: u32,
 }
 
@@ -105,7 +110,7 @@ impl ElectionTimer {
             Evidence::BulkDataMoved | Evidence::LinkBroke => {}
             Evidence::LeaderResigned => self.bulk_contact_until = Time::ZERO,
             Evidence::NoLeader => self.expire(now),
-            // All grants end at about the same time, hence the jitter.
+            // The lease grants of all members expire at about the same time, so add jitter.
             Evidence::LeasedUntil(until) => self.expire(until + jitter(rng, self.heartbeat)),
             Evidence::CandidateHeard => self.waits_for = Awaited::Votes,
             Evidence::CandidacyAdvanced => self.restart(now, rng, Awaited::Votes),
@@ -120,12 +125,12 @@ impl ElectionTimer {
         }
     }
 
-    /// All members execute a batch that takes `time`.
-    pub(super) fn expect_pause(&mut self, now: Time, time: Nanos) {
-        self.busy_until = now + time.min(EXECUTION_TIME_MAX);
+    /// Records that all members are executing a batch that takes `duration`.
+    pub(super) fn expect_pause(&mut self, now: Time, duration: Nanos) {
+        self.busy_until = now + duration.min(EXECUTION_TIME_MAX);
     }
 
-    /// When to start a pre-vote, or to end a candidacy. Neither timeout is below `election_timeout`.
+    /// When to start a pre-vote, or to give up a candidacy. Neither timeout may be below `election_timeout`.
     #[inline(always)]
     pub(super) fn deadline(&self, response_timeout: Nanos, vote_timeout: Nanos, has_leader: bool) -> Time {
         let timeout = match self.waits_for {
@@ -154,13 +159,13 @@ impl ElectionTimer {
         self.deadline = now + self.election_timeout + jitter(rng, self.election_timeout);
     }
 
-    fn expire(&mut self, at: Time) {
+    fn expire(&mut self, deadline: Time) {
         self.waits_for = Awaited::Nothing;
-        self.deadline = at;
+        self.deadline = deadline;
     }
 }
 
-/// A random span shorter than `limit`. Uses only integers, so that every machine computes the same value.
+/// A random duration shorter than `limit`. Uses only integers, so that every machine computes the same value.
 fn jitter(rng: &mut ChaCha8Rng, limit: Nanos) -> Nanos {
     Nanos(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
 }
@@ -174,15 +179,16 @@ mod tests {
         Time::ZERO + Nanos::millis(millis)
     }
 
-    /// A timer with a heartbeat of 50 ms and a timeout of 500 ms, after this evidence at these milliseconds.
-    fn after(events: &[(u64, Evidence)]) -> ElectionTimer {
+    /// A timer with a heartbeat of 50 ms and a timeout of 500 ms that has observed `events`. Their times are in
+    /// milliseconds.
+    fn timer_after(events: &[(u64, Evidence)]) -> ElectionTimer {
         let rng = &mut ChaCha8Rng::seed_from_u64(0);
         let mut timer = ElectionTimer::new(&Options::default(), Time::ZERO, rng);
         events.iter().for_each(|(millis, evidence)| timer.observe(at(*millis), rng, *evidence));
         timer
     }
 
-    /// In milliseconds, if a vote may take two seconds.
+    /// The deadline in milliseconds, for a vote timeout of two seconds.
     fn deadline(timer: &ElectionTimer) -> u64 {
         timer.deadline(Nanos::millis(500), Nanos::secs(2), true).0 / Nanos::millis(1).0
     }
@@ -190,8 +196,8 @@ mod tests {
     #[test]
     fn broken_link_shortens_the_wait_even_during_a_long_batch() {
         let events = [(0, Evidence::LeaderHeard), (100, Evidence::LinkBroke), (150, Evidence::LeaderHeard)];
-        let mut broken = after(&events[..2]);
-        let mut restored = after(&events);
+        let mut broken = timer_after(&events[..2]);
+        let mut restored = timer_after(&events);
         assert!((650..1150).contains(&deadline(&restored)));
         for timer in [&mut broken, &mut restored] {
             timer.expect_pause(at(0), Nanos::secs(9));
@@ -202,14 +208,16 @@ mod tests {
 
     #[test]
     fn bulk_data_counts_as_contact_only_for_a_while() {
-        let with_data_at = |millis| deadline(&after(&[(0, Evidence::LeaderHeard), (millis, Evidence::BulkDataMoved)]));
+        let with_data_at =
+            |millis| deadline(&timer_after(&[(0, Evidence::LeaderHeard), (millis, Evidence::BulkDataMoved)]));
         assert!(with_data_at(7999) > 8000 && with_data_at(8000) < 1000);
     }
 
     #[test]
     fn slow_candidacies_double_the_timeout_up_to_a_bound() {
         let seconds = |count| {
-            deadline(&after(&[(0, Evidence::CandidacyTooSlow), (0, Evidence::CandidacyAdvanced)].repeat(count))) / 1000
+            deadline(&timer_after(&[(0, Evidence::CandidacyTooSlow), (0, Evidence::CandidacyAdvanced)].repeat(count)))
+                / 1000
         };
         assert_eq!([1, 2, 3, 4].map(seconds), [4, 8, 16, 16]);
     }

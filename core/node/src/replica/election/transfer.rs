@@ -25,11 +25,12 @@
 //! waits until its grant expires.
 //!
 //! # Roles
-//! Successors are ordered by [role](crate::ConfiguredRole), and then by round trip. A leader also hands over by itself, if a
-//! successor has a better role. That is the same transfer, so it is as safe. It does not cycle, because each one
-//! improves the leader's role. One that fails costs an election, and the next one [waits](super::backoff). It begins
-//! only while the members that can lead contain both quorums: a leader can go on with a phase 2 quorum alone, but
-//! nobody could succeed it.
+//! Successors are ordered by their [configured role](crate::ConfiguredRole), and then by round-trip time. A leader also
+//! starts a transfer on its own if a successor has a better role, that is, one with a higher priority. This is the same
+//! kind of transfer, so it is equally safe. It cannot cycle, because each such transfer improves the leader's role. A
+//! failed transfer costs an election, so the next attempt [is delayed](super::backoff). A transfer begins only while
+//! the members that can lead contain both quorums, because a leader can continue with only a phase 2 quorum, but then
+//! no successor could be elected.
 
 use super::{
     Election,
@@ -69,8 +70,8 @@ impl Election {
     /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
     pub(crate) fn abort_requested_transfer(&mut self, context: &mut StepContext) {
         if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
-            let why = "the leader had to move to a higher view".to_string();
-            self.end_requested_transfer(context, Err(Rejection::NoTransfer(why)));
+            let reason = "the leader had to move to a higher view".to_string();
+            self.end_requested_transfer(context, Err(Rejection::NoTransfer(reason)));
         }
     }
 
@@ -102,8 +103,8 @@ impl Replica {
     }
 
     fn hand_over(&mut self, context: &mut StepContext, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
-        // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
-        // even though the successor has since handed the leadership back.
+        // Finish any earlier transfer first. This node may still be waiting to hear from the successor of that
+        // transfer, even though the successor has since handed the leadership back.
         self.election.end_requested_transfer(context, Err(Rejection::Deposed { leader: None }));
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.successor = Some(to);
@@ -111,7 +112,8 @@ impl Replica {
         self.requests.backlog.reject_all(context, Some(to));
     }
 
-    /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
+    /// Called at each regular heartbeat. Starts a transfer to the best successor whose role is better than the
+    /// leader's, if there is one.
     pub(super) fn hand_over_to_better_role(&mut self, context: &mut StepContext) {
         let member = &self.member;
         let now = context.now;
@@ -121,7 +123,8 @@ impl Replica {
             return;
         }
         self.election.backoff.observe_leader(now, member.id, role);
-        // By the second sample, the best successor has had time to answer too.
+        // Wait for the leader's second sample of its commit index. By then the best successor has had time to respond
+        // too.
         let is_settled = || leader.has_samples() && member.paxos.has_recovered() && !is_changing(member, leader);
         if member.voters().iter().all(|id| member.role_of(id) >= role) || !is_settled() {
             return;
@@ -159,7 +162,7 @@ impl Replica {
 
     // ---- Requested by a client.
 
-    /// Handles a client's request for a transfer. The client is answered when the transfer has succeeded or failed.
+    /// Handles a client's request for a transfer. The client gets its reply when the transfer has succeeded or failed.
     pub fn transfer_requested(&mut self, context: &mut StepContext, client: (ConnectionId, u64), to: Option<NodeId>) {
         match choose_successor(context, &self.member, &self.replication, to) {
             Ok(to) => self.hand_over(context, to, Some(client)),
@@ -196,9 +199,9 @@ impl Replica {
         self.election.end_requested_transfer(context, result);
     }
 
-    /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and answered. Returns
-    /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
-    /// out.
+    /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and its clients have their
+    /// replies. Returns whether this node has nothing left to do, because it has heard from another leader or the
+    /// transfer has timed out.
     pub fn proceed_with_transfer(&mut self, context: &mut StepContext) -> bool {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
         if let Some(leader) = self.member.paxos.leader()
@@ -215,7 +218,8 @@ impl Replica {
         }
         let succeeded =
             self.member.promised() > view && self.member.followed_leader.is_some_and(|leader| leader != self.member.id);
-        // The last commit, the promise of the successor and those of the others may each be slow.
+        // Three steps may each take a vote timeout: the last commit, the successor's promise, and the promises of the
+        // others. In a fast cluster, the limit comes to one election timeout.
         succeeded
             || context.now.since(since) + self.member.options.election_timeout.times(2)
                 >= self.member.vote_timeout().times(3)
@@ -253,8 +257,8 @@ impl Replica {
     }
 }
 
-/// The members that could lead at once, by role and then by round trip. A new leader also lists those that have had no
-/// time to answer, after the others.
+/// The members that could take over at once, ordered by role and then by round-trip time. A new leader also lists the
+/// members that have had no time to respond, after the others.
 fn successors(member: &Member, leader: &Leader, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
     let acks = &leader.acks;
     let eligible = |node: &NodeId| acks.get(node).is_none_or(|ack| ack.can_lead);
@@ -268,6 +272,7 @@ fn successors(member: &Member, leader: &Leader, replication: &Replication, now: 
     ready.into_iter()
 }
 
+/// Checks the successor that a client has requested, or picks the best one if `to` is `None`.
 fn choose_successor(
     context: &StepContext,
     member: &Member,
@@ -275,7 +280,7 @@ fn choose_successor(
     to: Option<NodeId>,
 ) -> Result<NodeId, Rejection> {
     let Some(leader) = member.paxos.leader() else { return Err(member.not_leader()) };
-    let reject = |why: String| Err(Rejection::NoTransfer(why));
+    let reject = |reason: String| Err(Rejection::NoTransfer(reason));
     if let Some(next) = leader.successor {
         return reject(format!("a transfer to {next} is under way"));
     }

@@ -1,21 +1,24 @@
 //! Adaptive batching delay: how long a leader holds a batch open for more requests.
 //!
-//! Clients that were answered together send their next requests together, but the requests arrive one by one. If the
-//! leader closes a batch as soon as the first request arrives, the batch holds only that request, and the other
+//! Clients that got their replies together send their next requests together, but the requests arrive one by one. If
+//! the leader closes a batch as soon as the first request arrives, the batch holds only that request, and the other
 //! requests wait until that batch is durable. So without a delay, every second batch would carry only a handful of
-//! requests, at the full cost of its messages and a sync on every disk. A leader therefore waits a moment for the
+//! requests, at the full cost of its messages and a sync on every disk. A leader therefore waits briefly for the
 //! missing requests.
 //!
 //! - A client is *missing* if it recently had a request in progress and its next request has not arrived yet. If no
 //!   client is missing, the batch goes out at once. So a single client never waits, and neither do many clients whose
 //!   requests are evenly spread. After a long pause, the leader assumes that the first client to send a request is the
 //!   only active one.
-//! - While most batches have one request, clients are probably independent. The delay then ends half a sync after the
-//!   last answer. That is enough for a client that sends its next request at once, and costs the others little.
-//! - With larger batches, the delay is half the time from proposal to execution. Both are at most one millisecond.
+//! - While most batches have one request, the clients are probably independent. The delay then expires half a sync
+//!   after the last reply. That is enough for a client that sends its next request at once, and costs the others
+//!   little.
+//! - With larger batches, the delay is half the time from proposal to execution. Both delays are at most one
+//!   millisecond.
 //! - A *busy* leader waits four times as long. Otherwise the members would sync as often as their disks allow. Each
-//!   sync costs CPU time, and rewrites a partly filled block and often an inode. Large batches make a leader
-//!   busy. Many requests in progress do not: the members may just be far apart.
+//!   sync costs CPU time, and rewrites a partly filled block and often an inode. A leader counts as busy if its batches
+//!   are large. The number of requests in progress is not used for that, because it is also high if the members are
+//!   just far apart.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 
@@ -25,7 +28,7 @@ use crate::time::{Nanos, Time};
 const DELAY_MAX: Nanos = Nanos::millis(1);
 /// A leader is busy if its recent batches had this many requests on average.
 const BUSY_REQUESTS: u64 = 8;
-/// Requests usually share a batch from this average size on.
+/// The average batch size, in thousandths of a request, from which requests count as usually sharing a batch.
 const SHARED_THOUSANDTHS: u64 = 1500;
 /// A client is assumed to be active if it sends its next request within this time after its previous request was
 /// executed.
@@ -44,16 +47,16 @@ pub(crate) struct BatchDelay {
     batches: usize,
     /// Moving average of the time from proposal to execution.
     average_latency: Nanos,
-    /// The same for the time until a proposal is durable here, or executed.
+    /// Moving average of the time until a proposal is durable on this member, or executed if that happens first.
     average_sync: Nanos,
-    /// The same for the requests of a batch, in thousandths.
+    /// Moving average of the number of requests in a batch, in thousandths.
     average_requests: u64,
     /// When the last batch was executed.
     last_executed: Time,
 }
 
 impl BatchDelay {
-    /// A request has arrived; `in_flight` requests are now in progress.
+    /// Records that a request has arrived, so that `in_flight` requests are now in progress.
     pub(super) fn record_arrival(&mut self, now: Time, in_flight: usize) {
         if in_flight == 1 && now.since(self.last_executed) > THINK_TIME_MAX {
             self.peaks = [0; 2];
@@ -61,7 +64,7 @@ impl BatchDelay {
         self.peaks[1] = self.peaks[1].max(in_flight);
     }
 
-    /// A batch is proposed.
+    /// Records that a batch is proposed.
     pub(super) fn record_proposal(&mut self) {
         self.batches += 1;
         if self.batches == BATCHES_PER_PERIOD {
@@ -70,7 +73,8 @@ impl BatchDelay {
         }
     }
 
-    /// A batch of `requests` was executed `latency` after its proposal. It had waited `sync` for this disk.
+    /// Records that a batch of `requests` was executed `latency` after its proposal, and had waited `sync` for the
+    /// leader's disk.
     pub(super) fn record_execution(&mut self, now: Time, requests: usize, sync: Nanos, latency: Nanos) {
         let add = |average: &mut u64, value: u64| {
             *average = average.saturating_mul(AVERAGE_WEIGHT).saturating_add(value) / (AVERAGE_WEIGHT + 1);
@@ -82,8 +86,8 @@ impl BatchDelay {
     }
 
     /// Until when a batch waits, if its first request arrived at `since` and `in_flight` requests are in progress.
-    pub(super) fn end(&self, since: Time, in_flight: usize) -> Time {
-        let half = |span: Nanos| DELAY_MAX.min(Nanos(span.0 / 2));
+    pub(super) fn ends_at(&self, since: Time, in_flight: usize) -> Time {
+        let half = |duration: Nanos| DELAY_MAX.min(Nanos(duration.0 / 2));
         if in_flight >= self.peaks[0].max(self.peaks[1]) {
             since
         } else if self.average_requests >= 1000 * BUSY_REQUESTS {
@@ -115,10 +119,10 @@ mod tests {
         after_batches(clients, clients, Nanos::micros(800))
     }
 
-    /// The delay of a request that arrives `after` the last execution. Both are in microseconds.
+    /// The delay of a request that arrives `after` microseconds after the last execution, in microseconds.
     fn delay(batch_delay: &BatchDelay, after: u64, in_flight: usize) -> u64 {
         let since = Time::ZERO + Nanos::micros(after);
-        batch_delay.end(since, in_flight).since(since).0.div_ceil(1000)
+        batch_delay.ends_at(since, in_flight).since(since).0.div_ceil(1000)
     }
 
     #[test]
@@ -157,7 +161,7 @@ mod tests {
         let mut batch_delay = with_clients(64);
         batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX, 1);
         assert!(delay(&batch_delay, 0, 1) > 0);
-        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Nanos::nanos(1), 1);
+        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Nanos(1), 1);
         assert_eq!(delay(&batch_delay, 0, 1), 0);
     }
 }

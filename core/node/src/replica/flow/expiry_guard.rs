@@ -38,12 +38,12 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
-/// The most entries that are kept for rule 2. Further ones are merged, which can only delay an expiry.
+/// The maximum number of entries that are kept for rule 2. Further entries are merged, which can only delay an expiry.
 const EXECUTED_MAX: usize = 32;
 /// A new leader delays expiries by at most this long. Its record may be too high, for example after a pause.
 const INHERITED_DELAY_MAX: Nanos = Nanos::secs(10);
-/// The clocks of two members may differ by one part in this many. A recorded delay fades at the same rate, or else the
-/// drift would accumulate in it.
+/// The clock rates of two members may differ by one part in this many. A recorded delay decays at the same rate,
+/// because otherwise the drift would accumulate in it.
 const DRIFT_DIVISOR: u64 = 1000;
 
 /// The log time of a batch, and the local time at which the batch was executed.
@@ -54,7 +54,7 @@ struct Execution {
 }
 
 impl Execution {
-    /// The log time if it had started to run only at this execution.
+    /// The log time at `now`, if log time had only started to run at this execution.
     fn log_time_at(&self, now: Time) -> Time {
         self.log_time + now.since(self.at)
     }
@@ -79,13 +79,14 @@ impl ExecutionDelay {
         Self { slowest: None, ignored_through: last_stored }
     }
 
-    pub(crate) fn fetched(&mut self, index: Index) {
+    /// Records that the batch at `index` was fetched, so that its delay is not recorded.
+    pub(crate) fn record_fetched(&mut self, index: Index) {
         self.ignored_through = self.ignored_through.max(index);
     }
 
     /// Records the execution of a batch with commands.
     #[inline]
-    pub(super) fn executed(&mut self, now: Time, index: Index, log_time: Time) {
+    pub(super) fn record_execution(&mut self, now: Time, index: Index, log_time: Time) {
         let is_slowest = self.slowest.is_none_or(|slowest| {
             let drift = Nanos(now.since(slowest.at).0 / DRIFT_DIVISOR);
             log_time <= slowest.log_time_at(now) + drift
@@ -123,9 +124,11 @@ struct Deferral {
 /// A leader's limits on log time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExpiryGuard {
-    /// In the order of their indexes, so there are at most as many as there are batches in progress.
+    /// The batches that rule 1 applies to, in the order of their indexes. There are at most as many as there are
+    /// batches in progress.
     proposed: VecDeque<Proposed>,
-    /// Both the expiries and the delays increase. An entry that breaks this order is implied by another one.
+    /// The entries for rule 2. Both their expiries and their delays increase, because an entry that would break this
+    /// order is implied by another one.
     executed: Vec<Executed>,
     deferral: Deferral,
 }
@@ -147,20 +150,20 @@ impl ExpiryGuard {
     }
 
     /// Records a proposal whose commands start or renew nothing shorter than `ttl`.
-    pub(super) fn proposed(&mut self, index: Index, log_time: Time, ttl: Nanos) {
+    pub(super) fn record_proposal(&mut self, index: Index, log_time: Time, ttl: Nanos) {
         self.proposed.push_back(Proposed { index, ttl, expiry: log_time + ttl });
     }
 
     /// Records that all batches up to `index` are executed, which has resulted in `log_time`.
-    pub(super) fn executed(&mut self, now: Time, index: Index, log_time: Time) {
+    pub(super) fn record_execution(&mut self, now: Time, index: Index, log_time: Time) {
         while let Some(Proposed { expiry, .. }) = self.proposed.pop_front_if(|proposed| proposed.index <= index) {
             self.insert(now, Executed { expiry, execution: Execution { log_time, at: now } });
         }
     }
 
     fn insert(&mut self, now: Time, new: Executed) {
-        let implies = |one: &Executed, other: &Executed| {
-            one.expiry <= other.expiry && one.execution.log_time_at(now) <= other.execution.log_time_at(now)
+        let implies = |entry: &Executed, other: &Executed| {
+            entry.expiry <= other.expiry && entry.execution.log_time_at(now) <= other.execution.log_time_at(now)
         };
         if self.executed.iter().any(|old| implies(old, &new)) {
             return;
@@ -193,7 +196,8 @@ impl ExpiryGuard {
         Some(binding.map(|executed| executed.execution.reaches_at(target)).max().unwrap_or(Time::ZERO))
     }
 
-    /// Applies rule 3 to the timestamp `wanted`. `queued` yields the urgent commands with their times of arrival.
+    /// Applies rule 3 to the timestamp `wanted`, and returns the timestamp to use. `queued` yields the urgent commands
+    /// with their times of arrival.
     pub(super) fn defer_for_queued<'q>(
         &mut self,
         now: Time,
@@ -223,7 +227,7 @@ impl ExpiryGuard {
 }
 
 fn just_before(time: Time) -> Time {
-    time - Nanos::nanos(1)
+    time - Nanos(1)
 }
 
 #[cfg(test)]
@@ -238,10 +242,10 @@ mod tests {
     #[test]
     fn ttl_counts_from_the_execution() {
         let mut guard = ExpiryGuard::default();
-        guard.proposed(Index(1), at(10), Nanos::secs(5));
+        guard.record_proposal(Index(1), at(10), Nanos::secs(5));
         assert_eq!(guard.limit(at(900), Time::NEVER), just_before(at(15)));
         assert_eq!(guard.allows_at(at(15), Time::NEVER), None);
-        guard.executed(at(900), Index(1), at(10));
+        guard.record_execution(at(900), Index(1), at(10));
         assert_eq!(guard.limit(at(904), at(15)), just_before(at(15)));
         assert_eq!(guard.allows_at(at(15), at(15)), Some(at(905)));
         assert_eq!(guard.limit(at(905), at(15)), at(15));
@@ -252,14 +256,14 @@ mod tests {
     #[test]
     fn batches_that_are_proposed_during_a_wait_do_not_prolong_it() {
         let mut guard = ExpiryGuard::default();
-        guard.proposed(Index(1), at(0), Nanos::secs(5));
-        guard.executed(at(900), Index(1), at(0));
+        guard.record_proposal(Index(1), at(0), Nanos::secs(5));
+        guard.record_execution(at(900), Index(1), at(0));
         let timestamp = just_before(at(5));
         // Growing TTLs keep each entry from being implied by another one.
         for number in 2..100 {
             guard.log_time_reached(timestamp);
-            guard.proposed(Index(number), timestamp, Nanos::secs(number));
-            guard.executed(at(906) + Nanos::millis(number), Index(number), timestamp);
+            guard.record_proposal(Index(number), timestamp, Nanos::secs(number));
+            guard.record_execution(at(906) + Nanos::millis(number), Index(number), timestamp);
         }
         assert_eq!(guard.executed.len(), EXECUTED_MAX);
         assert_eq!(guard.allows_at(at(5), at(5)), Some(at(905)));
@@ -296,7 +300,7 @@ mod tests {
         let wait_after = |executions: &[(u64, u64, u64)]| {
             let mut delay = ExecutionDelay::new(Index(1));
             for &(index, log_time, now) in executions {
-                delay.executed(at(now), Index(index), at(log_time));
+                delay.record_execution(at(now), Index(index), at(log_time));
             }
             let (_, log_time, now) = executions[executions.len() - 1];
             let guard = ExpiryGuard::new(at(now), at(log_time), &delay);

@@ -4,12 +4,12 @@
 //! loop go to the leader as one batch. The leader queues them among its own, and reports the index and position that
 //! each command got. The follower replies to the client once the follower itself has executed that batch.
 //!
-//! The batch can arrive before the report, from a delegate or by a fetch. If the link from the leader is slow, it does
-//! so for every retry too. So the follower keeps the results that an outstanding report may name.
+//! The batch can arrive before the report, from a delegate or by a fetch. If the link from the leader is slow, the same
+//! happens for every retry. So the follower keeps the results that an outstanding report may refer to.
 //!
 //! Commands of local clients ([`ConnectionId::is_local`]) are always forwarded. These clients cannot connect to another
-//! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a
-//! command of any other client is refused or forwarded. All forwarded commands are handled alike, and equally safely.
+//! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a command
+//! of any other client is rejected or forwarded. All forwarded commands are handled alike, and equally safely.
 //!
 //! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
 //! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
@@ -19,8 +19,9 @@
 //! session recognizes the retry as a duplicate, and does not execute it.
 //!
 //! # Why clients get correct outcomes
-//! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
-//! leader refuses for overload or as invalid is *not done*: no other copy of the message can queue it.
+//! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this leader
+//! rejects because it is overloaded, or because the command is invalid, is *not done*: no other copy of the message can
+//! queue it.
 //!
 //! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). These are the
 //! other failures:
@@ -70,17 +71,18 @@ pub(crate) struct Forwards {
     sent: BTreeMap<u64, SentForward>,
     /// Commands whose index the leader has reported, keyed by that index.
     proposed: BTreeMap<Index, ProposedForward>,
-    /// Results that a report for a message in `sent` may still name, keyed by index and position.
+    /// Results that the report for a message in `sent` may still refer to, keyed by index and position.
     early_results: BTreeMap<(Index, usize), EarlyResult>,
-    /// The early results that a report has just named. The node passes them on in the same step.
+    /// The early results that a report has just referred to. The node passes them on in the same step.
     reported_results: Vec<(Waiter, CommandResult)>,
     /// Number of waiting clients in `sent` and `proposed`.
     waiting: usize,
     /// Every batch up to this index has been executed.
     applied: Index,
-    /// The configuration change that is waiting for the leader's answer. Only one is forwarded at a time.
+    /// The configuration change that is waiting for the leader's response. Only one is forwarded at a time.
     pub(crate) change: Option<SentChange>,
-    /// At a learner, which promises no view: the view of the leader that it has last heard.
+    /// The view of the leader that this member last heard from. Only a learner uses it, because a learner promises no
+    /// view.
     pub(crate) observed_view: View,
     /// When bulk data last moved on any link, or a large batch was executed.
     pub(crate) bulk_activity_at: Time,
@@ -96,6 +98,7 @@ pub(crate) struct SentChange {
     pub(crate) client: (ConnectionId, u64),
 }
 
+/// A `Forward` message for which the leader has not reported all indexes yet.
 #[derive(Clone, Debug)]
 struct SentForward {
     to: NodeId,
@@ -105,6 +108,7 @@ struct SentForward {
     waiters: Vec<Option<Waiter>>,
 }
 
+/// The forwarded commands that the leader has proposed at one index.
 #[derive(Clone, Debug)]
 struct ProposedForward {
     digest: Digest,
@@ -185,7 +189,7 @@ impl Forwards {
 
     /// The clients whose commands were sent to the leader.
     pub(crate) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
-        let proposed = self.proposed.values().flat_map(|proposed| &proposed.commands).map(|it| &it.waiter);
+        let proposed = self.proposed.values().flat_map(|proposed| &proposed.commands).map(|command| &command.waiter);
         self.sent.values().flat_map(|sent| sent.waiters.iter().flatten()).chain(proposed)
     }
 
@@ -232,8 +236,8 @@ impl Forwards {
         self.backlog.finish(waiter);
     }
 
-    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
-    /// are unknown.
+    /// Rejects the commands whose batch has an index up to `index`. A snapshot has replaced those batches, so their
+    /// results are unknown.
     pub(crate) fn reject_up_to(&mut self, context: &mut StepContext, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
         for waiter in self.remove(|command| command.index.is_some_and(|proposed| proposed <= index)) {
@@ -241,7 +245,7 @@ impl Forwards {
         }
     }
 
-    /// Refuses all waiting clients. Commands that have been sent may still be executed.
+    /// Rejects the commands of all waiting clients. Commands that have been sent may still be executed.
     #[inline]
     pub(crate) fn reject_all(&mut self, context: &mut StepContext, options: &Options, leader: Option<NodeId>) {
         if self.is_idle() {
@@ -259,7 +263,7 @@ impl Forwards {
         self.backlog = Backlog::new(options);
     }
 
-    /// Sends the waiting clients to the leader, because this replica has fallen behind and would respond too late.
+    /// Redirects the waiting clients to the leader, because this replica has fallen behind and would respond too late.
     /// Local clients cannot move, so they keep waiting. With `keeps_urgent`, so do the clients of urgent commands.
     #[cold]
     pub(crate) fn redirect_clients(&mut self, context: &mut StepContext, member: &Member, keeps_urgent: bool) {
@@ -273,12 +277,13 @@ impl Forwards {
 
     /// The result of the command at `offset` of a report, if its batch has been executed.
     fn early_result(&self, outcome: &ForwardOutcome, offset: usize, waiter: &Waiter) -> Option<CommandResult> {
-        let ForwardOutcome::Proposed { index, digest, at, .. } = *outcome else { return None };
-        let early = self.early_results.get(&(index, at as usize + offset))?;
-        ((early.digest, early.write) == (digest, waiter.write())).then(|| early.result.clone())
+        let ForwardOutcome::Proposed { index, digest, at: first_position, .. } = *outcome else { return None };
+        let early_result = self.early_results.get(&(index, first_position as usize + offset))?;
+        ((early_result.digest, early_result.write) == (digest, waiter.write())).then(|| early_result.result.clone())
     }
 
-    /// Drops the results that are older than all messages without a report.
+    /// Drops the early results that were executed before every outstanding message was sent, because no report can
+    /// refer to them.
     fn drop_old_results(&mut self) {
         while let Some(first) = self.early_results.first_entry()
             && self.sent.range(..=first.get().last_message).next().is_none()
@@ -293,14 +298,14 @@ impl Forwards {
         if is_urgent { self.backlog.acknowledge_urgent(number) } else { self.backlog.acknowledge(now, number) }
     }
 
-    /// Queues a command for the leader. Hands the request back if this replica does not forward it.
+    /// Queues a command for the leader. Returns the request if this replica does not forward it.
     pub(super) fn forward(&mut self, context: &mut StepContext, member: &Member, request: Request) -> Option<Request> {
         let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for(connection));
         if !is_forwarded || member.forwards_to().is_none() {
             return Some(request);
         }
-        // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
-        // A slow commit is no lag.
+        // This replica replies only after it has executed the command itself, so its own lag counts as queueing delay.
+        // Only batches that are known to be committed count, because a slow commit is not this replica's lag.
         let first = self.proposed.range(..=member.paxos.known_commit_index()).next();
         let lag = first.map_or(Nanos::ZERO, |(_, first)| context.now.since(first.at));
         if request.is_urgent
@@ -308,8 +313,8 @@ impl Forwards {
             && request.waiter.can_change_member()
             && lag > member.timeout()
         {
-            // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
-            // referred to the leader, which answers sooner.
+            // This replica lags, so its reply might come too late to keep a session or a lease alive. The client is
+            // referred to the leader, which replies sooner.
             return Some(request);
         }
         if !request.is_urgent && lag > request.delay_max(context.now, member.timeout()) {
@@ -351,11 +356,11 @@ impl Forwards {
             waiters.push(Some(request.waiter));
             timeouts.push(u32::try_from(request.deadline.since(now).0 / Nanos::millis(1).0).unwrap_or(u32::MAX));
         };
-        let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
+        let mut capacity = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
         if is_urgent {
-            backlog.take_urgent(options, number, &mut room, take);
+            backlog.take_urgent(options, number, &mut capacity, take);
         } else {
-            backlog.take_ordinary(context, options, number, &mut room, &|_, _| Nanos::ZERO, take);
+            backlog.take_ordinary(context, options, number, &mut capacity, &|_, _| Nanos::ZERO, take);
         }
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
@@ -367,7 +372,7 @@ impl Forwards {
     }
 
     /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
-    /// time. The second case occurs when this replica hears the leader but cannot fetch that batch.
+    /// time. The second case occurs when this replica receives the leader's messages but cannot fetch that batch.
     ///
     /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
     /// would only add load.
@@ -380,10 +385,10 @@ impl Forwards {
         let grace = member.bulk_grace_period();
         let last_bulk_activity = self.bulk_activity_at;
         let is_late =
-            |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
+            |since: Time| now.since(since.max(last_bulk_activity)) >= timeout || now.since(since) >= grace.max(timeout);
         let leader = member.other_leader();
-        // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
-        // answer sooner by retrying at the leader.
+        // A committed urgent command waits only because this replica lags in executing the log. Its client gets a reply
+        // sooner by retrying at the leader.
         let commit_index = member.paxos.known_commit_index();
         let lag_max = member.timeout();
         let redirects = redirects_while_lagging(member);
@@ -404,8 +409,8 @@ impl Forwards {
         while let Some(first) = self.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             self.acknowledge(now, number, sent.is_urgent);
-            // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
-            // at a time, and each such group would wait for the same timeout.
+            // The leader is not responding. Reject the queued commands too. Otherwise they would be sent one send
+            // window at a time, and each such group would wait for the same timeout.
             self.backlog.reject_all(context, leader);
         }
         self.drop_old_results();
@@ -434,23 +439,27 @@ impl Forwards {
             self.sent.remove(&nonce.1);
         }
         self.acknowledge(context.now, nonce.1, is_urgent);
-        if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
+        if let ForwardOutcome::Proposed { index, digest, at: first_position, .. } = outcome
             && index > self.applied
         {
             context.emit_event(NodeEvent::ForwardProposed { index });
             let proposed =
                 self.proposed.entry(index).or_insert(ProposedForward { digest, at: context.now, commands: Vec::new() });
             if proposed.digest == digest {
-                let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
+                let command = |(offset, waiter)| ProposedCommand {
+                    position: first_position as usize + offset,
+                    waiter,
+                    is_urgent,
+                };
                 proposed.commands.extend(waiters.into_iter().map(command));
                 return self.drop_old_results();
             }
         }
-        // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
+        // Three cases remain: the leader rejected the commands, another batch was already reported for their index, or
         // this replica executed that index before the report arrived.
         let rejection = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Rejection::Overloaded { retry_after },
-            ForwardOutcome::Invalid { ref why, .. } => Rejection::Invalid((**why).into()),
+            ForwardOutcome::Invalid { why: ref reason, .. } => Rejection::Invalid((**reason).into()),
             _ => Rejection::Deposed { leader },
         };
         for (offset, waiter) in waiters {
@@ -463,7 +472,7 @@ impl Forwards {
         self.drop_old_results();
     }
 
-    /// Keeps those results of the batch at `index` that may belong to commands without a report.
+    /// Keeps those results of the batch at `index` that may belong to commands whose report has not arrived yet.
     pub fn keep_early_results(&mut self, member: &Member, index: Index, results: &[CommandResult]) {
         let Forwards { sent, backlog, early_results, counter, .. } = self;
         if sent.is_empty() {
@@ -472,7 +481,7 @@ impl Forwards {
         let batch = member.log().committed(index).expect("executed entries are committed");
         for (position, (command, result)) in batch.commands().zip(results).enumerate() {
             let write = command.write_key();
-            if write.is_none_or(|write| backlog.has(write)) {
+            if write.is_none_or(|write| backlog.has_write(write)) {
                 let early =
                     EarlyResult { digest: batch.digest(), write, last_message: *counter, result: result.clone() };
                 early_results.insert((index, position), early);
@@ -486,7 +495,8 @@ impl Forwards {
     }
 
     /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
-    /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
+    /// its command. If a command is not at the reported position, its client gets a rejection, and the outcome is
+    /// unknown.
     pub fn take_forwarded_waiters(
         &mut self,
         context: &mut StepContext,
@@ -506,7 +516,8 @@ impl Forwards {
         let leader = member.other_leader();
         let commands: Vec<_> = batch.commands().collect();
         let is_at_position = |(position, waiter): &(usize, Waiter)| {
-            proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
+            proposed.digest == batch.digest()
+                && commands.get(*position).is_some_and(|command| waiter.matches_command(command))
         };
         let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
         let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
@@ -533,7 +544,7 @@ impl Member {
 impl Replica {
     // ---- The leader.
 
-    /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the message's
+    /// Submits the commands that a follower has forwarded. They are rejected if this node does not lead the message's
     /// view, or if the message is a duplicate.
     pub(crate) fn forward_received(
         &mut self,
@@ -573,8 +584,9 @@ impl Replica {
     }
 }
 
-/// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
-/// [`Participant::Refer`], the clients that are still here probably cannot.
+/// Whether a lagging replica rejects urgent commands, so that their clients move to the leader. With
+/// [`Participant::Refer`] it does not, because the clients that have stayed despite a referral probably cannot reach
+/// the leader.
 fn redirects_while_lagging(member: &Member) -> bool {
     member.options.participant == Participant::Forward
 }

@@ -2,16 +2,16 @@
 //!
 //! Each client batch carries a timestamp, the log time. A new leader first applies the batches that phase 1 has
 //! recovered, and starts from the log time of the resulting state. The leader then adds the time that passes on its own
-//! monotonic clock. The leader does not start from a stamp that an earlier leader may have issued and lost, so no time
-//! is counted twice (H13).
+//! monotonic clock. The leader does not start from a timestamp that an earlier leader may have issued and lost, so no
+//! time is counted twice (H13).
 //!
 //! Time is added in bounded steps: one for each commit, and one for each heartbeat of an idle leader. So a period in
-//! which nothing can be committed counts as one step, however long it is and however much is proposed in it. Clients
-//! could not refresh their leases in that period.
+//! which nothing can be committed counts as one step, however long it is and however much is proposed in it. That is
+//! intended, because clients could not refresh their leases in that period.
 //!
-//! A step is at most a second, unless commits are slow. Then it may be as long as the quickest of the last three
-//! commits, so that leases still end on time. Each of the three is proposed after the one before has ended. So one
-//! outage, pause, stalled sync or jump of the clock lengthens only one of them, and leaves the step as it was.
+//! A step is at most a second, unless commits are slow. Then it may be as long as the fastest of the last three
+//! commits, so that leases still expire on time. Each of the three was proposed after the previous one was committed.
+//! So a single outage, pause, stalled sync or clock jump lengthens only one of them, and does not change the step.
 //!
 //! No step is longer than the time that has passed. So log time may lag behind real time, which is always safe, and
 //! runs ahead of it only by the drift of the clocks.
@@ -19,16 +19,16 @@
 //! Log time also waits before an expiry, so that a TTL counts from the commit of its refresh: see
 //! [`expiry_guard`](super::expiry_guard).
 //!
-//! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
-//! committed after batches of another leader ([`TimestampFilter`](crate::service::session::TimestampFilter)).
+//! A timestamp also records the leader's view and the index from which the leader counted time, because the batch may
+//! be committed after batches of another leader ([`TimestampFilter`](crate::service::session::TimestampFilter)).
 //!
 //! # Ticks
 //! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in these cases:
-//! - The time of day has stepped. The next leader would not know that.
+//! - The time of day has jumped. The next leader could not detect that.
 //! - Something expires.
 //! - A failover would prolong a lease too much, because it loses the time since the last batch. The loss is at most
-//!   [`tick_interval`]. After a leader's first tick, it is also at most half of its time in office. So a lease ends
-//!   even if leaders change all the time.
+//!   [`tick_interval`]. After a leader's first tick, it is also at most half of the time for which that leader has led.
+//!   So a lease expires even if leaders change all the time.
 
 use super::expiry_guard::ExpiryGuard;
 use crate::{
@@ -51,12 +51,13 @@ const INTERVAL_MAX: Nanos = Nanos::secs(300);
 /// The time from an election to the first such tick.
 const FIRST_INTERVAL: Nanos = Nanos::millis(125);
 
-/// How long log time may stand still under a working leader, if something in the service expires in `left`. That is a
-/// little more than a third of `left`, so a lease that is refreshed three times per TTL needs no tick.
-pub fn tick_interval(left: Nanos) -> Nanos {
-    Nanos(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
+/// How long log time may stand still under a working leader, if the service's next expiry is `remaining` away. The
+/// result is a little more than a third of `remaining`, so a lease that is refreshed three times per TTL needs no tick.
+pub fn tick_interval(remaining: Nanos) -> Nanos {
+    Nanos(remaining.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(remaining)
 }
 
+/// The clock from which a leader takes the timestamps of its batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogClock {
     /// The log time at which this leader took over.
@@ -67,9 +68,9 @@ pub(crate) struct LogClock {
     waited: Nanos,
     pub(super) guard: ExpiryGuard,
     last_timestamp: Time,
-    /// The longest step while commits are quick.
+    /// The longest step while commits are fast.
     fast_step_max: Nanos,
-    /// The times from proposal to commit of the last batches that did not overlap, the newest first.
+    /// The times from proposal to commit of the last three batches that did not overlap, newest first.
     latencies: [Nanos; 3],
     /// When the newest of them was committed.
     measured_at: Time,
@@ -85,17 +86,20 @@ impl LogClock {
         self.latencies.into_iter().fold(SLOW_STEP_MAX, Nanos::min).max(self.fast_step_max)
     }
 
+    /// The log time at the local time `now`.
     pub(crate) fn read(&self, now: Time) -> Time {
-        let (last, at) = self.reading;
-        last + now.since(at).min(self.step_max()) - self.waited
+        let (last, stepped_at) = self.reading;
+        last + now.since(stepped_at).min(self.step_max()) - self.waited
     }
 
+    /// Completes the current step, and begins the next one.
     pub(crate) fn advance(&mut self, now: Time) {
         self.reading = (self.read(now), now);
         self.waited = Nanos::ZERO;
     }
 
-    /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
+    /// Advances the clock by one step for a commit. The latency of the commit changes only later steps, so log time
+    /// never goes back.
     pub(crate) fn committed(&mut self, now: Time, proposed_at: Time) {
         self.advance(now);
         let latency = now.since(proposed_at);
@@ -133,28 +137,29 @@ impl LogClock {
     }
 
     /// Records the expiries that the batch with the last timestamp can set.
-    pub(super) fn proposed(&mut self, index: Index, batch: &Batch, lifetimes: &dyn Lifetimes) {
+    pub(super) fn record_proposal(&mut self, index: Index, batch: &Batch, lifetimes: &dyn Lifetimes) {
         // A TTL may be unknown because an earlier batch sets it. Assuming less than one step would slow log time down.
         let assumed = self.guard.shortest_proposed_ttl().unwrap_or(Nanos::FOREVER).min(self.step_max());
         if let Some(ttl) = lifetimes.shortest_ttl(batch, assumed) {
-            self.guard.proposed(index, self.last_timestamp, ttl);
+            self.guard.record_proposal(index, self.last_timestamp, ttl);
         }
     }
 
-    /// The local time of the next tick; `None` if none is needed in this step, or if a batch in flight does its job.
+    /// The local time of the next tick. Returns `None` if no tick is needed within the current step, or if a batch in
+    /// flight already advances log time far enough.
     #[inline]
     pub(super) fn tick_at(&self, expiries: &Expiries) -> Option<Time> {
         let &Expiries { log_time, session, service } = expiries;
-        let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
-        let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
+        let time_as_leader = log_time.since(self.start).max(FIRST_INTERVAL);
+        let service = service.map(|expiry| log_time + tick_interval(expiry.since(log_time)).min(time_as_leader));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
-        let (last, at) = self.reading;
+        let (last, stepped_at) = self.reading;
         let step = (target + self.waited).since(last);
         if self.last_timestamp >= target || step > self.step_max() {
             return None;
         }
         let allowed_at = self.guard.allows_at(target, expiries.next())?;
-        Some(allowed_at.max(at + step))
+        Some(allowed_at.max(stepped_at + step))
     }
 }
 
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_are_frequent_only_after_the_election_and_before_the_end_of_a_lease() {
+    fn ticks_are_frequent_only_after_the_election_and_before_a_lease_expires() {
         assert_eq!(ticks(None, Some(60)), [1, 2, 4, 8, 16, 32, 43, 50, 54, 57, 59, 60]);
         assert!((288..320).contains(&ticks(None, Some(24 * 3600)).len()));
     }

@@ -1,8 +1,8 @@
 //! The flow of commands: which are admitted, how they reach the leader, and when they become a batch.
 //!
 //! [`RequestQueue`](request_queue::RequestQueue) owns the commands at the leader, and
-//! [`Forwards`](forwarding::Forwards) those of a follower's clients. The handlers hand each batch to
-//! [`super::replication`], when [`crate::paxos`] allows another proposal.
+//! [`Forwards`](forwarding::Forwards) owns the commands of a follower's clients. The handlers pass each batch to
+//! [`super::replication`] when [`crate::paxos`] allows another proposal.
 
 pub mod admission;
 mod batch_delay;
@@ -35,7 +35,7 @@ use waiter::Waiter;
 
 /// The kind of the next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Next {
+pub(crate) enum NextProposal {
     /// The batch that starts a restored cluster.
     Start,
     /// The capacities of the voters.
@@ -50,7 +50,7 @@ pub(crate) enum Next {
 }
 
 impl Replica {
-    /// Queues a client's command if this node leads; otherwise forwards or refuses it.
+    /// Queues a client's command if this node leads; otherwise forwards or rejects it.
     pub fn submit(&mut self, context: &mut StepContext, request: Request) {
         let waiter = request.waiter;
         let Some(leader) = self.member.paxos.leader() else {
@@ -60,15 +60,16 @@ impl Replica {
             }
             return;
         };
-        if self.requests.take_over(context, self.member.id, &request) {
+        if self.requests.replace_earlier_attempt(context, self.member.id, &request) {
             return;
         }
-        // A forwarded command waits for the end of a handover. Its follower would only send it here again.
+        // During a handover, only directly connected clients are redirected. A forwarded command waits until the
+        // handover is over, because its follower would only send it here again.
         if leader.successor.is_some() && waiter.connection().is_some() {
             return reject(context, waiter, Rejection::NotLeader { leader: leader.successor });
         }
         if leader.is_disk_stalled {
-            // Without a pause, the follower's client would send its large value across the link again and again.
+            // Make the follower's client back off, or it would send its large value across the link again and again.
             if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
                 return reject(
                     context,
@@ -95,8 +96,9 @@ impl Replica {
 
     // ---- Proposing.
 
-    /// Sets the time of day that the next proposals carry. `recorded` is the time in the state. A new leader cannot
-    /// tell a step forward from a pause, so it reports one only if the clocks disagree.
+    /// Sets the time of day that the next proposals carry, and detects whether it has jumped. `recorded` is the time in
+    /// the state. A new leader cannot distinguish a forward jump from an idle period, so it reports one only if the
+    /// members' clocks disagree.
     pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
         if self.member.paxos.has_recovered()
             && let Some(leader) = self.member.paxos.leader_mut()
@@ -108,8 +110,8 @@ impl Replica {
         }
     }
 
-    /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
-    pub(super) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
+    /// The next proposal, if one is ready. Client requests come before empty batches ([`NextProposal::Tick`]).
+    pub(super) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<NextProposal> {
         let leader = self.member.paxos.leader()?;
         let next = leader.next_index();
         let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
@@ -117,26 +119,28 @@ impl Replica {
             must_fill_index() || leader.has_stepped || self.tick_at(leader, expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
-            (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(Next::Start)
+            (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
         } else if !window_has_capacity(&self.member, leader) {
             None
         } else if leader.pending_capacities.is_some() {
-            Some(Next::Capacities)
+            Some(NextProposal::Capacities)
         } else if leader.pending_change.is_some() {
-            Some(Next::Change)
-        } else if self.batch_ready_at(now).is_some_and(|at| at <= now) {
-            Some(Next::Queued)
+            Some(NextProposal::Change)
+        } else if self.batch_ready_at(now).is_some_and(|ready_at| ready_at <= now) {
+            Some(NextProposal::Queued)
         } else if !tick_due() {
             None
-        } else if self.requests.ready_at(&self.member.options, now, false).is_some_and(|at| at <= now) {
-            // Requests that only wait for a sync replace the tick. Otherwise they would wait for its sync too.
-            Some(Next::Queued)
+        } else if self.requests.ready_at(&self.member.options, now, false).is_some_and(|ready_at| ready_at <= now) {
+            // Queued requests that are only waiting for a sync are proposed instead of the tick. Otherwise they would
+            // have to wait for the tick's sync too.
+            Some(NextProposal::Queued)
         } else {
-            Some(Next::Tick)
+            Some(NextProposal::Tick)
         }
     }
 
-    /// When log time needs a tick. An urgent command may hold log time back, so its own batch replaces the tick.
+    /// When log time needs a tick. None is needed while an urgent command is queued, because that command may hold log
+    /// time back, and its own batch replaces the tick.
     #[inline]
     fn tick_at(&self, leader: &Leader, expiries: &Expiries) -> Option<Time> {
         leader.clock.tick_at(expiries).filter(|_| self.requests.backlog.urgent_since().is_none())
@@ -181,20 +185,20 @@ impl Replica {
             let queued = self.requests.backlog.urgent_commands();
             leader.clock.wait_before_expiry(context.now, expiries, queued, lifetimes);
             let (batch, origin) = match next {
-                Next::Start => (leader.start_batch.take().expect("checked by `next_proposal`"), None),
-                Next::Capacities => {
+                NextProposal::Start => (leader.start_batch.take().expect("checked by `next_proposal`"), None),
+                NextProposal::Capacities => {
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
                     (Batch::capacities(leader.timestamp(context.now), &leader.capacities), None)
                 }
-                Next::Change => (leader.pending_change.take().expect("checked by `next_proposal`"), None),
-                Next::Queued => {
+                NextProposal::Change => (leader.pending_change.take().expect("checked by `next_proposal`"), None),
+                NextProposal::Queued => {
                     let timestamp = leader.timestamp(context.now);
                     let inputs = BatchInputs { index, timestamp, has_executed, execution_time, has_lagging_learner };
-                    let (batch, origin) = self.requests.cut(context, &self.member.options, &inputs);
-                    leader.clock.proposed(index, &batch, lifetimes);
+                    let (batch, origin) = self.requests.cut_batch(context, &self.member.options, &inputs);
+                    leader.clock.record_proposal(index, &batch, lifetimes);
                     (batch, origin)
                 }
-                Next::Tick => (BatchBuilder::default().finish(leader.timestamp(context.now)), None),
+                NextProposal::Tick => (BatchBuilder::default().finish(leader.timestamp(context.now)), None),
             };
             let tally = slot.propose(context, batch.digest());
             self.replicate(context, tally, batch, origin, is_recovered);
@@ -229,20 +233,20 @@ impl Replica {
         leader.timestamp_base_index = commit_index;
         if follows_change {
             // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
-            leader.fill_until(Some(epoch_start));
+            leader.raise_fill_until(Some(epoch_start));
         }
         let view = leader.view;
         context.emit_event(NodeEvent::WindowOpened { view, commit_index });
         self.heartbeat_due(context);
     }
 
-    /// Records that the batch at `index`, which has commands, was executed at `log_time`. The TTLs that it has started
-    /// count from now.
+    /// Records that the batch at `index`, which has commands, was executed at `log_time`. The TTLs that the batch has
+    /// set count from now.
     #[inline]
     pub(crate) fn start_ttls(&mut self, now: Time, index: Index, log_time: Time) {
-        self.execution_delay.executed(now, index, log_time);
+        self.execution_delay.record_execution(now, index, log_time);
         if let Some(leader) = self.member.paxos.leader_mut() {
-            leader.clock.guard.executed(now, index, log_time);
+            leader.clock.guard.record_execution(now, index, log_time);
         }
     }
 
@@ -253,7 +257,8 @@ impl Replica {
     }
 }
 
-/// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
+/// Whether the leader may make another proposal: its index is within the window and the epoch, and no handover is in
+/// progress.
 fn window_has_capacity(member: &Member, leader: &Leader) -> bool {
     member.paxos.may_propose() && leader.successor.is_none()
 }

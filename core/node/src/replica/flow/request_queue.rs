@@ -7,7 +7,7 @@
 //! So batches grow with the load, and an idle leader proposes at once.
 //!
 //! A batch stays in the send window until it is executed and durable here. So the send window adapts to whichever is
-//! slowest: the quorum, the processor or this disk.
+//! slowest: the quorum, the CPU or this disk.
 //!
 //! # One copy in the log
 //! If a write is retried while it is still queued or proposed, it is not queued again. The new attempt takes over the
@@ -69,7 +69,7 @@ pub(crate) struct RequestQueue {
 }
 
 /// Throttles proposals so that a lagging learner can catch up. Without a throttle, overload would keep the learner
-/// behind for ever, because the learner's link is no faster than the links that the load saturates. So the leader fills
+/// behind forever, because the learner's link is no faster than the links that the load saturates. So the leader fills
 /// its send window, lets it drain, and pauses for twice as long as filling and draining took. The pause leaves enough
 /// bandwidth even if the learner shares its link with a follower. This method needs no estimate of the link's rate,
 /// which a throttled sender cannot measure.
@@ -96,7 +96,7 @@ struct ProposedBatch {
 impl ProposedBatch {
     /// The trace event for a slow batch. It reports the time spent in the queue, in the disk sync and in consensus.
     #[cold]
-    fn slow_note(&self, now: Time, batch: &Batch) -> NodeEvent {
+    fn slow_event(&self, now: Time, batch: &Batch) -> NodeEvent {
         let durable = self.durable.unwrap_or(self.proposed);
         let first = batch.commands_with_callers().next();
         let first = first.map(|(caller, command)| (caller.to_caller(), command.payload().unwrap_or_default().to_vec()));
@@ -160,7 +160,7 @@ impl RequestQueue {
         self.waiters.len() + self.backlog.len()
     }
 
-    /// Queues a request, or refuses it because of overload.
+    /// Queues a request, or rejects it because of overload.
     #[inline]
     pub(super) fn enqueue(&mut self, context: &mut StepContext, options: &Options, request: Request) {
         self.backlog.admit(context, options, 0, request);
@@ -169,22 +169,24 @@ impl RequestQueue {
 
     /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
     #[inline]
-    pub(super) fn take_over(&mut self, context: &mut StepContext, me: NodeId, request: &Request) -> bool {
-        let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
+    pub(super) fn replace_earlier_attempt(&mut self, context: &mut StepContext, me: NodeId, request: &Request) -> bool {
+        let Some(write) = request.waiter.write().filter(|write| self.backlog.has_write(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
-        let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(context, write, request)) else {
+        let Some(old_waiter) = queued.or_else(|| self.replace_proposed_attempt(context, write, request)) else {
             return false;
         };
-        // The old attempt is refused, unless both attempts came on the same connection. There the client could not tell
-        // two answers apart, so one answer serves both attempts.
+        // The old attempt is rejected, unless both attempts came on the same connection. In that case the client could
+        // not tell two replies apart, so one reply serves both attempts.
         if old_waiter.connection().is_none() || old_waiter.connection() != request.waiter.connection() {
             reject(context, old_waiter, Rejection::Deposed { leader: Some(me) });
         }
         true
     }
 
+    /// Makes `request` the waiter of an earlier attempt that is already proposed. Returns the previous waiter, or
+    /// `None` if the same user has no such attempt.
     #[cold]
-    fn take_over_proposal(
+    fn replace_proposed_attempt(
         &mut self,
         context: &mut StepContext,
         write: RequestKey,
@@ -192,15 +194,15 @@ impl RequestQueue {
     ) -> Option<Waiter> {
         let mut first_waiter = 0;
         for ProposedBatch { index, batch, .. } in &self.proposed_batches {
-            let has_same_user = |at| {
-                let (caller, _) = batch.commands_with_callers().nth(at).expect("each waiter has a command");
+            let has_same_user = |position| {
+                let (caller, _) = batch.commands_with_callers().nth(position).expect("each waiter has a command");
                 caller.has_same_principal(request.caller.borrowed())
             };
-            if let Some(at) =
-                (0..batch.len()).find(|at| self.waiters[first_waiter + at].write() == Some(write) && has_same_user(*at))
-            {
-                report_positions(context, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
-                return Some(core::mem::replace(&mut self.waiters[first_waiter + at], request.waiter));
+            if let Some(position) = (0..batch.len()).find(|position| {
+                self.waiters[first_waiter + position].write() == Some(write) && has_same_user(*position)
+            }) {
+                report_positions(context, (*index, batch.digest()), position as u32, [&request.waiter].into_iter());
+                return Some(core::mem::replace(&mut self.waiters[first_waiter + position], request.waiter));
             }
             first_waiter += batch.len();
         }
@@ -213,13 +215,14 @@ impl RequestQueue {
     ///   follower that forwarded the commands of this batch.
     /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
     ///   thrifty mode: see [`needs_index_first`].
-    pub(super) fn cut(
+    pub(super) fn cut_batch(
         &mut self,
         context: &mut StepContext,
         options: &Options,
         inputs: &BatchInputs,
     ) -> (Batch, Option<NodeId>) {
-        let is_ordinary_permitted = self.ordinary_permitted_at(context.now).is_some_and(|at| at <= context.now);
+        let is_ordinary_permitted =
+            self.ordinary_permitted_at(context.now).is_some_and(|permitted_at| permitted_at <= context.now);
         let Self { backlog, builder, waiters, .. } = self;
         let now = context.now;
         let index = inputs.index;
@@ -242,17 +245,17 @@ impl RequestQueue {
             builder.push_with_caller(caller.borrowed(), &command);
             waiters.push_back(waiter);
         };
-        let mut room = BatchCapacity::new(options.max_batch, options.max_batch_bytes);
+        let mut capacity = BatchCapacity::new(options.max_batch, options.max_batch_bytes);
         if !self.is_ordinary_next {
-            backlog.take_urgent(options, index.0, &mut room, &mut take);
+            backlog.take_urgent(options, index.0, &mut capacity, &mut take);
         }
         let bytes = if is_ordinary_permitted {
-            backlog.take_ordinary(context, options, index.0, &mut room, inputs.execution_time, &mut take)
+            backlog.take_ordinary(context, options, index.0, &mut capacity, inputs.execution_time, &mut take)
         } else {
             0
         };
         if self.is_ordinary_next {
-            backlog.take_urgent(options, index.0, &mut room, &mut take);
+            backlog.take_urgent(options, index.0, &mut capacity, &mut take);
         }
         self.is_ordinary_next = bytes == 0 && is_ordinary_permitted && backlog.may_send_ordinary(now);
         if inputs.has_lagging_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_))
@@ -270,14 +273,14 @@ impl RequestQueue {
             proposed: now,
             durable: None,
         });
-        (batch, origin.or(room.origin.flatten()))
+        (batch, origin.or(capacity.origin.flatten()))
     }
 
     /// Records when the proposal at `index` became durable on this disk.
     #[inline]
     pub(crate) fn record_durable(&mut self, index: Index, now: Time) {
-        if let Ok(at) = self.proposed_batches.binary_search_by_key(&index, |batch| batch.index) {
-            self.proposed_batches[at].durable.get_or_insert(now);
+        if let Ok(position) = self.proposed_batches.binary_search_by_key(&index, |batch| batch.index) {
+            self.proposed_batches[position].durable.get_or_insert(now);
         }
         self.durable = self.durable.max(index);
         self.acknowledge(now);
@@ -305,23 +308,24 @@ impl RequestQueue {
         }
     }
 
-    /// Refuses all waiting clients. A queued command is never executed; a proposed command may still be executed.
+    /// Rejects the commands of all waiting clients. A queued command is never executed; a proposed command may still be
+    /// executed.
     pub(crate) fn reject_all(&mut self, context: &mut StepContext, options: &Options, leader: Option<NodeId>) {
         self.backlog.reject_all(context, leader);
         self.reject_up_to(context, Index(u64::MAX), leader);
         *self = Self { batch_delay: self.batch_delay, ..Self::new(options) };
     }
 
-    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
-    /// are unknown.
+    /// Rejects the commands whose batch has an index up to `index`. A snapshot has replaced those batches, so their
+    /// results are unknown.
     pub(crate) fn reject_up_to(&mut self, context: &mut StepContext, index: Index, leader: Option<NodeId>) {
         while let Some(proposed) = self.proposed_batches.pop_front_if(|proposed| proposed.index <= index) {
             self.reject_proposed(context, proposed.batch.len(), leader);
         }
     }
 
-    /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index of its
-    /// command, and will see which batch is committed there.
+    /// Rejects the first `count` proposed commands. A forwarding follower gets no rejection, because it knows the index
+    /// of its command, and will see which batch is committed there.
     fn reject_proposed(&mut self, context: &mut StepContext, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
@@ -337,7 +341,7 @@ impl RequestQueue {
     }
 
     /// The recipients of the results of the batch executed at `index`. If this leader proposed a different batch there,
-    /// another leader's proposal won, and the waiters of this leader's batch are refused.
+    /// another leader's proposal won, and the commands of this leader's batch are rejected.
     pub(super) fn take_waiters(
         &mut self,
         context: &mut StepContext,
@@ -358,7 +362,7 @@ impl RequestQueue {
             return self.waiters.drain(..0);
         }
         if options.is_slow(context.now.since(first.first_arrival)) {
-            context.emit_event(first.slow_note(context.now, batch));
+            context.emit_event(first.slow_event(context.now, batch));
         }
         self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish(waiter));
         self.waiters.drain(..first.batch.len())
@@ -377,10 +381,11 @@ impl RequestQueue {
         if self.backlog.fills_a_batch(options) {
             return Some(permitted_at);
         }
-        let end = self.batch_delay.end(since, self.commands_in_progress()).max(since + options.batch_interval);
+        let end = self.batch_delay.ends_at(since, self.commands_in_progress()).max(since + options.batch_interval);
         if waits_for_sync {
-            // The last batch may itself wait for an earlier sync, and this one can then share a sync with it. That
-            // matters on a slow disk, because etcd's clients abandon a lease whose refresh takes most of the TTL.
+            // The last batch may itself be waiting for an earlier sync, and the urgent batch can then share a sync with
+            // it. That matters on a slow disk, because etcd's clients abandon a lease whose refresh takes most of the
+            // TTL.
             let urgent_since = self.backlog.urgent_since().filter(|_| self.backlog.may_send_urgent())?;
             return Some(end.max(urgent_since + options.heartbeat.times(URGENT_WAIT_HEARTBEATS)));
         }
@@ -401,10 +406,10 @@ pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExec
 
 /// Whether the follower that forwarded a command must learn the command's index before it gets the `Accept`.
 ///
-/// A follower that executes a command before it learns the index cannot answer its client. The leader reports the
+/// A follower that executes a command before it learns the index cannot reply to its client. The leader reports the
 /// index directly, but the `Accept` may travel through a delegate. If that path is faster than the direct link, every
 /// attempt fails in this way. So for the retry of an executed write, the leader first reports the index and then sends
-/// the `Accept` itself. The leader does the same for all session management commands, because it cannot recognise their
+/// the `Accept` itself. The leader does the same for all session management commands, because it cannot recognize their
 /// retries.
 fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
     match command {

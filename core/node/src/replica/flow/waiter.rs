@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How many of the latest outputs [`report_rejection`] searches for a preceding `Forwarded` message, into which it can
-/// merge a refusal.
+/// merge a rejection.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// The recipient of a command's result.
@@ -25,7 +25,7 @@ pub enum Waiter {
         /// When the request arrived.
         at: Time,
     },
-    /// A follower that forwarded the command and answers its client itself.
+    /// A follower that forwarded the command and replies to its client itself.
     Forwarder {
         node: NodeId,
         /// Identifies the `Forward` message.
@@ -77,12 +77,12 @@ impl Waiter {
 }
 
 /// Tells the followers at which index and position their forwarded commands are proposed. `waiters` has one entry for
-/// each command of the batch at `index`, starting at position `at`.
+/// each command of the batch at `index`, starting at `batch_position`.
 #[inline]
 pub(super) fn report_positions<'a>(
     context: &mut StepContext,
     (index, digest): (Index, Digest),
-    mut at: u32,
+    mut batch_position: u32,
     waiters: impl Iterator<Item = &'a Waiter>,
 ) {
     let mut waiters = waiters.peekable();
@@ -92,14 +92,15 @@ pub(super) fn report_positions<'a>(
             while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
                 count += 1;
             }
-            let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
+            let outcome = ForwardOutcome::Proposed { index, digest, at: batch_position, first, count };
             context.send_to(node, PeerMessage::Forwarded { nonce, outcome });
         }
-        at += count;
+        batch_position += count;
     }
 }
 
-/// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
+/// Reports to a follower that the command at `position` of its message is rejected. Adjacent commands share one
+/// message.
 pub(super) fn report_rejection(
     context: &mut StepContext,
     node: NodeId,
@@ -109,7 +110,7 @@ pub(super) fn report_rejection(
 ) {
     let outcome = |first, count| match *rejection {
         Rejection::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
-        Rejection::Invalid(ref why) => ForwardOutcome::Invalid { first, count, why: why.as_str().into() },
+        Rejection::Invalid(ref reason) => ForwardOutcome::Invalid { first, count, why: reason.as_str().into() },
         _ => ForwardOutcome::Rejected { first, count },
     };
     let to = NodeSet::only(node);
@@ -139,14 +140,14 @@ mod tests {
     use crate::{interface::Ignored, node::tests::cluster};
 
     #[test]
-    fn rejections_are_not_merged_across_many_notes() {
+    fn rejections_are_not_merged_across_many_events() {
         let mut node = cluster().take(0);
-        for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
+        for (events, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
             node.with_test_context(|_, context| {
                 report_rejection(context, NodeId(1), (Incarnation(1), 1), 0, &Rejection::OVERLOADED);
-                (0..notes).for_each(|_| context.ignore(Ignored::Unsolicited));
+                (0..events).for_each(|_| context.ignore(Ignored::Unsolicited));
                 report_rejection(context, NodeId(1), (Incarnation(1), 1), 1, &Rejection::OVERLOADED);
-                assert_eq!(context.out.len(), notes + messages);
+                assert_eq!(context.out.len(), events + messages);
             });
         }
     }

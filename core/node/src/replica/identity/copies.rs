@@ -1,30 +1,33 @@
-//! Copies of a disk: a directory that was rolled back, or a clone that runs beside its original (H12).
+//! Detects copies of a data directory: one that was rolled back, or a clone that runs beside its original (H12).
 //!
 //! # Old copies
-//! Each start draws a token, which is durable before the first `Hello`. A member is a *witness* of the other voters: it
-//! keeps a [`Sighting`] of each, from their `Hello`, `Accepted` and `Progress`. `Hello` carries the sender's tokens,
-//! the votes that it found at its start, and its sightings. The receiver first judges the sender, and believes nothing
-//! of a sender that it refuses. Then it judges itself. If a voter shows that it is superseded or an old copy, it
-//! *retires* its disk, or else a restart might meet no witness.
+//! Each start generates a random token, which is durable before the first `Hello`. Every member keeps evidence about
+//! the other voters: a [`Sighting`] of each, taken from their `Hello`, `Accepted` and `Progress` messages. `Hello`
+//! carries the sender's tokens, the votes that it found at its start, and its sightings. The receiver first checks the
+//! sender against its own sightings, and believes nothing from a sender that it rejects. Then it checks itself against
+//! the sender's sightings. If a voter shows that the receiver is superseded or an old copy, the receiver *retires* its
+//! data directory, because after a restart it might not meet a peer that has the evidence.
 //!
-//! An honest disk is never accused, whatever the order or age of messages. Its starts form one chain. A sighting names
-//! one of them, and votes that were durable by then. Neither a promise nor the last index of a log shrinks without a
-//! reported loss, and the repair of a loss ends above every lost acceptance. A run without syncs is never sighted.
-//! A disk that has lost an acknowledged record without a trace counts as an old copy. If it has dropped a torn
-//! record, and lacks only acceptances, that record may have rotted before its seal. It then reports a loss instead.
+//! An intact data directory is never taken for a copy, whatever the order or age of messages. Its starts form one
+//! chain. A sighting names one of them, and votes that were durable by then. Neither a promise nor the last index of a
+//! log shrinks without a reported loss, and the repair of a loss ends above every lost acceptance. No sighting is
+//! recorded of a process that runs without syncs. A data directory that has lost an acknowledged record without a trace
+//! counts as an old copy. There is one exception: if it has dropped a torn record, and lacks only acceptances, that
+//! record may have been corrupted before it was sealed. The member then reports a loss instead.
 //!
-//! Nothing waits until a sighting is durable. After a crash the witness has an older one, which is still true.
+//! Nothing waits for a sighting to become durable. After a crash the member has an older sighting, which is still true.
 //!
 //! # Two live copies
-//! The driver holds back a *newcomer*: a connection for a member that has a link. A newcomer that would be refused
-//! never disturbs that link. For any other, the replica sends the newcomer's start over the link, in a `Challenge`. An
-//! echo proves that two processes run at once, because a dead process cannot repeat a token that was drawn after its
-//! death. Then the newcomer is turned away. Without an echo it gets the link. If it runs on the same disk, the earlier
-//! process is superseded, so this witness never counts the votes of both.
+//! A *newcomer* is a new connection for a member that already has a link. The driver holds it back until the replica
+//! decides. A newcomer that would be rejected anyway never disturbs the existing link. For any other newcomer, the
+//! replica sends the newcomer's start over the existing link, in a `Challenge`. An echo proves that two processes run
+//! at once, because a dead process cannot repeat a token that was generated after its death. In that case the newcomer
+//! is rejected. Without an echo, the newcomer gets the link. If it runs on the same data directory, the earlier process
+//! is superseded, so this member never counts the votes of both.
 //!
-//! A newcomer that is turned away gets the witness's `Hello` first, because it believes only a voter that it has
-//! accepted. Version 1.0.0-rc.3 sends none after a challenge. A clone that meets only such witnesses does not retire,
-//! but it gets no link, and so cannot vote, for as long as its original responds.
+//! A rejected newcomer first gets this member's `Hello`, because it believes only a voter that it has accepted. Version
+//! 1.0.0-rc.3 sends no `Hello` after a challenge. A clone that meets only peers of that version does not retire, but it
+//! gets no link, and so cannot vote, for as long as its original responds.
 
 use super::{PeerEvidence, links::reason_to_reject};
 use crate::{
@@ -39,11 +42,12 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
-/// Election timeouts for which a newcomer waits for a silent link.
+/// How many election timeouts a newcomer waits for the echo of a challenge before it gets the link.
 const CHALLENGE_TIMEOUTS: u64 = 6;
-/// Election timeouts after which the votes of peers are stored. Each time costs two syncs.
+/// After how many election timeouts changed sightings are written to disk. Each write costs two syncs.
 const STORE_TIMEOUTS: u64 = 10;
 
+/// The state for detecting copies of this member's data directory and of its peers'.
 #[derive(Clone, Debug)]
 pub(crate) struct Copies {
     pub(super) recovered: RecoveredVotes,
@@ -53,8 +57,8 @@ pub(crate) struct Copies {
     reported: ((View, Index), NodeSet),
     /// Since when the sightings have differed from the stored ones.
     unstored_since: Option<Time>,
-    /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
-    /// counts that time, so a pause of this process is not held against the peer.
+    /// For each link with an outstanding challenge: the latest newcomer, and how long the link has been silent. The
+    /// retry timer counts that time, so a pause of this process is not held against the peer.
     challenges: BTreeMap<NodeId, ((DataDirectoryId, Start), Nanos)>,
 }
 
@@ -75,9 +79,16 @@ impl From<Conflict> for LinkRejection {
 }
 
 impl PeerEvidence {
-    pub(super) fn judge_self(&self, context: &StepContext, member: &Member, hello: &Hello) -> Option<LinkRejection> {
-        let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
-        context.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
+    /// Checks this member against the sender's sighting of it. Returns the reason if that shows it to be superseded or
+    /// an old copy.
+    pub(super) fn check_own_lineage(
+        &self,
+        context: &StepContext,
+        member: &Member,
+        hello: &Hello,
+    ) -> Option<LinkRejection> {
+        let sighting = hello.lineage.sighting(member.id, member.links.nonce())?;
+        context.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, sighting).map(Into::into)
     }
 
     pub(super) fn observe_hello(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
@@ -98,11 +109,11 @@ impl PeerEvidence {
         view: View,
         index: Index,
     ) {
-        // In an earlier epoch, another disk may have had the same id and incarnation.
+        // In an earlier epoch, another data directory may have had the same id and incarnation.
         let disk = member.links.voter(from.0).filter(|_| view.epoch() == member.paxos.epoch());
-        let seen = disk.and_then(|disk| context.journal.identity().lineage.sighting(from.0, disk));
-        if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
-            self.record_sighting(context, member, Sighting { promised: view, accepted: index, ..seen });
+        let sighting = disk.and_then(|disk| context.journal.identity().lineage.sighting(from.0, disk));
+        if let Some(&sighting) = sighting.filter(|sighting| sighting.start.incarnation == from.1) {
+            self.record_sighting(context, member, Sighting { promised: view, accepted: index, ..sighting });
         }
     }
 
@@ -111,37 +122,43 @@ impl PeerEvidence {
         context: &mut StepContext,
         member: &Member,
         from: NodeId,
-        seen: Sighting,
+        sighting: Sighting,
     ) {
-        // A disk reports only its own votes. A learner under a voter's id could otherwise make that voter an old copy.
-        if seen.node != from || member.links.linked_start(from) != Some((seen.disk, seen.start)) {
+        // A member may report only its own votes. Otherwise a learner under a voter's id could make that voter look
+        // like an old copy.
+        if sighting.node != from || member.links.linked_start(from) != Some((sighting.disk, sighting.start)) {
             return context.ignore(Ignored::OtherIncarnation);
         }
-        self.observe(context, member, seen);
+        self.observe(context, member, sighting);
     }
 
-    /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
-    pub(super) fn observe(&mut self, context: &mut StepContext, member: &Member, seen: Sighting) {
-        let known = context.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
-        if known.is_some() || member.links.voter(seen.node) == Some(seen.disk) {
-            self.record_sighting(context, member, seen);
+    /// Records a sighting of an admitted start. A data directory that has never been a voter is skipped, because it has
+    /// no votes to forget.
+    pub(super) fn observe(&mut self, context: &mut StepContext, member: &Member, sighting: Sighting) {
+        let known_start =
+            context.journal.identity().lineage.sighting(sighting.node, sighting.disk).map(|known| known.start);
+        if known_start.is_some() || member.links.voter(sighting.node) == Some(sighting.disk) {
+            self.record_sighting(context, member, sighting);
             // A new cluster stores its sightings with the bootstrap.
-            if known != Some(seen.start) && member.is_running() {
+            if known_start != Some(sighting.start) && member.is_running() {
                 self.store_sightings(context);
             }
         }
     }
 
-    fn record_sighting(&mut self, context: &mut StepContext, member: &Member, seen: Sighting) {
-        // The rare ticks of an idle cluster are not worth a write.
-        let is_tick = member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
+    fn record_sighting(&mut self, context: &mut StepContext, member: &Member, sighting: Sighting) {
+        // The rare ticks (empty batches) of an idle cluster are not worth a disk write.
+        let is_tick = member.log().at(sighting.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
             && context
                 .journal
                 .identity()
                 .lineage
                 .sightings
-                .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
-        if context.journal.lineage_mut().record_sighting(seen, |it| member.links.voter(it.node) == Some(it.disk))
+                .contains(&Sighting { accepted: sighting.accepted.minus(1), ..sighting });
+        if context
+            .journal
+            .lineage_mut()
+            .record_sighting(sighting, |other| member.links.voter(other.node) == Some(other.disk))
             && !is_tick
         {
             self.copies.unstored_since.get_or_insert(context.now);
@@ -163,16 +180,17 @@ impl PeerEvidence {
         self.forked_voters.remove(peer);
         self.rejected_copies.remove(peer);
         self.unverified_forks.remove(peer);
-        // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
-        // stores the sightings too.
+        // Store the sightings now, because the peer may come back with a copy of its data directory. If the peer is the
+        // leader, skip the write: it would delay the next promise, which stores the sightings too.
         if member.links.is_verified(peer) && member.followed_leader != Some(peer) {
             self.store_sightings(context);
         }
     }
 
-    /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
+    /// Reports this member's new votes to the other voters, and stores its sightings of them when that is due. An idle
+    /// member does neither.
     pub(crate) fn exchange_progress(&mut self, context: &mut StepContext, member: &Member) {
-        // A slow disk needs its time for the log.
+        // On a slow disk, store less often, so that these writes do not delay the log.
         let delay = || member.options.election_timeout.times(STORE_TIMEOUTS).max(member.timeout().times(4));
         if self.copies.unstored_since.is_some_and(|since| since + delay() <= context.now) {
             self.store_sightings(context);
@@ -180,9 +198,9 @@ impl PeerEvidence {
         if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(context.journal) {
             let promised = member.promised();
             let accepted = self.copies.accepted;
-            let witnesses = member.links.verified();
-            let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
-            let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
+            let peers = member.links.verified();
+            let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), peers));
+            let to = if votes == (promised, accepted) { peers.difference(informed) } else { peers };
             let node = member.id;
             let disk = member.links.nonce();
             let start = own_start(context, member);
@@ -191,18 +209,18 @@ impl PeerEvidence {
         }
     }
 
-    /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
-    pub fn newcomer(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
+    /// Handles a `Hello` of a newcomer. The newcomer repeats it until it gets a response.
+    pub fn newcomer_hello_received(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         let peer = hello.node;
         let start = hello.start();
         let process = (hello.nonce, start);
         let admit = Output::Newcomer { peer, start, rejection: None };
         let Some(incumbent) = member.links.linked_start(peer) else { return context.out.push(admit) };
-        // Only a challenge shows whether the id is still taken.
-        if let Some(why) =
-            reason_to_reject(context, member, peer, hello).filter(|why| !matches!(why, LinkRejection::Taken(_)))
+        // `Taken` is not enough to reject the newcomer, because only a challenge shows whether the id is still in use.
+        if let Some(reason) =
+            reason_to_reject(context, member, peer, hello).filter(|reason| !matches!(reason, LinkRejection::Taken(_)))
         {
-            return self.reject_newcomer(context, member, peer, process, why);
+            return self.reject_newcomer(context, member, peer, process, reason);
         }
         let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
         let silence = self.copies.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
@@ -225,25 +243,28 @@ impl PeerEvidence {
         let Some((nonce, _)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
             return context.ignore(Ignored::Unverified);
         };
-        let Some((process, _)) = self.copies.challenges.remove(&peer).filter(|((_, asked), _)| *asked == start) else {
+        let Some((process, _)) =
+            self.copies.challenges.remove(&peer).filter(|((_, challenged), _)| *challenged == start)
+        else {
             return context.ignore(Ignored::Unsolicited);
         };
-        let why = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
-        self.reject_newcomer(context, member, peer, process, why);
+        let reason = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
+        self.reject_newcomer(context, member, peer, process, reason);
     }
 
-    /// The `Hello` identifies this member as a voter, and its sightings are the proof for which an old copy retires.
+    /// Rejects a newcomer. A `Hello` is sent first, because it identifies this member as a voter, and its sightings are
+    /// the evidence on which an old copy retires.
     fn reject_newcomer(
         &self,
         context: &mut StepContext,
         member: &Member,
         peer: NodeId,
         (nonce, start): (DataDirectoryId, Start),
-        why: LinkRejection,
+        reason: LinkRejection,
     ) {
-        context.emit_event(NodeEvent::LinkRejected { peer, why });
+        context.emit_event(NodeEvent::LinkRejected { peer, why: reason });
         let hello = PeerMessage::Hello(self.hello(context, member, false));
-        let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
+        let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why: reason };
         for message in [hello, rejection] {
             context.out.push(Output::Newcomer { peer, start, rejection: Some(Box::new(message)) });
         }
@@ -251,18 +272,26 @@ impl PeerEvidence {
 }
 
 impl Replica {
-    pub(super) fn accused(&mut self, context: &mut StepContext, hello: &Hello, why: LinkRejection) {
-        // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
-        // disk, in a copy of the whole cluster.
+    /// Handles a `Hello` whose sighting contradicts this member's data directory. Retires the directory, or reports a
+    /// loss if a torn record explains the difference.
+    pub(super) fn handle_conflicting_sighting(
+        &mut self,
+        context: &mut StepContext,
+        hello: &Hello,
+        reason: LinkRejection,
+    ) {
+        // If another start of the same peer had no objection, the sender may be a clone that has met a clone of this
+        // data directory, in a copy of the whole cluster.
         let may_be_clone =
-            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
+            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|latest| latest != hello.start());
         if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
-            return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why });
+            return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why: reason });
         }
         let with_loss = RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered };
         let lineage = &context.journal.identity().lineage;
-        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
-        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
+        let sighting = hello.lineage.sighting(self.member.id, self.member.links.nonce());
+        let lacks_more =
+            sighting.is_none_or(|sighting| lineage.conflict(self.member.incarnation, with_loss, sighting).is_some());
         if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {
             self.retire(Quarantine::OldCopy);
         } else if context.journal.lose_tail(context.now, context.out) {
@@ -300,7 +329,7 @@ mod tests {
         original.take(0).with_test_context(|Replica { peer_evidence, member, .. }, context| {
             let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
             for retry in 0..=retries {
-                peer_evidence.newcomer(context, member, &hello);
+                peer_evidence.newcomer_hello_received(context, member, &hello);
                 let is_admitted = matches!(context.out.last(), Some(Output::Newcomer { rejection: None, .. }));
                 assert_eq!(is_admitted, retry == retries, "retry {retry}");
                 peer_evidence.retry_challenges(context, member);
@@ -315,7 +344,7 @@ mod tests {
             peer_evidence.copies.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.
             member.paces = Default::default();
-            for (now, is_stored) in [(due - Nanos::nanos(1), false), (due, true)] {
+            for (now, is_stored) in [(due - Nanos(1), false), (due, true)] {
                 context.now = now;
                 peer_evidence.exchange_progress(context, member);
                 assert_eq!(context.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);

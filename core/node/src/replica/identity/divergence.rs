@@ -1,7 +1,7 @@
 //! Divergence detection: the leader compares the replicas' state hashes at common checkpoints.
 //!
-//! Replicas that executed the same batches have the same state, unless memory was damaged, a service is not
-//! deterministic, or Ios has a bug. Nothing else in the protocol would notice: reads would be answered from a wrong
+//! Replicas that executed the same batches have the same state, unless memory was corrupted, a service is not
+//! deterministic, or Ios has a bug. Nothing else in the protocol would notice: reads would be served from a wrong
 //! state, and snapshots would spread it. So each replica records the hash of its state after every index, and sends the
 //! newest of these *checkpoints* with its heartbeat acknowledgements. The leader compares the reported hash with its
 //! own hash at that index. So a difference shows within a few heartbeats, however quiet the cluster is.
@@ -10,8 +10,8 @@
 //! quorum system. Readers are compared too, but do not count:
 //! - If a majority has the leader's hash, the leader sends `Diverged` to the follower that differs. That follower
 //!   confirms the difference against its own checkpoint, and stops. A member counts toward this majority only if it
-//!   agreed with the leader at the disputed index or a later one: a member that agreed only earlier may have been
-//!   damaged since.
+//!   agreed with the leader at the disputed index or a later one, because a member that agreed only earlier may have
+//!   been corrupted since.
 //! - If so many followers differ that the remaining members are no majority, the leader stops itself. With two members
 //!   every difference stops the leader, because nothing shows which member should continue.
 //!
@@ -43,8 +43,8 @@ pub(crate) struct Checkpoints {
 #[derive(Clone, Copy, Debug)]
 enum Comparison {
     Agrees(Index),
-    /// The disputed index, with the leader's hash. It stays until it is decided. Otherwise a follower that is always a
-    /// little ahead of the others would never be contradicted by them.
+    /// The disputed index, with the leader's hash. The index stays the same until the dispute is decided. Otherwise a
+    /// follower that is always a little ahead of the others would never be contradicted by them.
     Differs(Index, u64),
 }
 
@@ -56,7 +56,7 @@ impl Checkpoints {
 }
 
 impl PeerEvidence {
-    /// Records the hash of the state after `index`, which an execution or a snapshot has brought about.
+    /// Records the hash of the state after `index`, when that batch has been executed or a snapshot has been installed.
     #[inline]
     pub fn record_state_hash(&mut self, index: Index, state_hash: u64) {
         let Checkpoints { own, last, .. } = &mut self.checkpoints;
@@ -100,14 +100,16 @@ impl Replica {
         compared.insert(from, Comparison::Differs(index, state_hash));
         let voters = self.member.voters();
         let majority = voters.len() / 2 + 1;
-        let of_voters = || compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, it)| it);
-        let differing_count = of_voters().filter(|it| matches!(it, Comparison::Differs(..))).count();
+        let of_voters = || compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, comparison)| comparison);
+        let differing_count = of_voters().filter(|comparison| matches!(comparison, Comparison::Differs(..))).count();
         let agreeing_count = usize::from(voters.contains(self.member.id))
-            + of_voters().filter(|it| matches!(it, Comparison::Agrees(at) if *at >= index)).count();
+            + of_voters()
+                .filter(|comparison| matches!(comparison, Comparison::Agrees(agreed_index) if *agreed_index >= index))
+                .count();
         if voters.len() - differing_count < majority {
             self.stop_with_fault(Fault::State { index });
         } else if agreeing_count >= majority {
-            // The follower may no longer have the disputed checkpoint.
+            // The follower may no longer have the disputed checkpoint, so the next report uses the newest one.
             compared.insert(from, newest);
             context.send_to(from, PeerMessage::Diverged { index, state_hash });
         }
@@ -130,7 +132,7 @@ impl Replica {
             return context.ignore(Ignored::Unverified);
         }
         match self.peer_evidence.checkpoints.at(index) {
-            Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
+            Some(own_hash) if own_hash != state_hash => self.stop_with_fault(Fault::State { index }),
             _ => context.ignore(Ignored::Unsolicited),
         }
     }

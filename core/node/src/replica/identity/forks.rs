@@ -1,19 +1,20 @@
-//! Forks: two members have committed different batches at one index. That takes a disk that forgets unnoticed, such as
-//! an old copy that met no [witness](super::copies). Each side may then hold the only copy of acknowledged writes.
+//! Detects forks, in which two members have committed different batches at one index. A fork requires a disk that has
+//! lost data unnoticed, such as an old copy that met no peer with [evidence against it](super::copies). Each side may
+//! then hold the only copy of acknowledged writes.
 //!
 //! `Hello`, `Prepare`, `Fetch`, and both directions of every exchange that confirms a read carry the sender's
-//! [`Prefix`]. The end that is not behind compares it with its own log before it acts. If they differ, it processes
-//! nothing more from that link, and repeats `Forked`, so that the other end does the same. So no read is confirmed
-//! across a fork, and neither side fetches entries or a snapshot over its own writes. A prefix that ends in the
-//! compacted part of the log cannot be compared.
+//! [`Prefix`]. A receiver that is not behind compares it with its own log before it acts. If they differ, the receiver
+//! processes nothing more from that link, and repeatedly sends `Forked`, so that the peer does the same. So no read is
+//! confirmed across a fork, and neither side overwrites its own writes with fetched entries or a snapshot. A prefix
+//! that ends in the compacted part of the log cannot be compared.
 //!
-//! A member goes into quarantine if the only leader that it hears is a voter on the other side. A side with a leader
-//! goes on. The member retires its disk, because after a restart the other side may have compacted the evidence. A
-//! learner or a reader with another log only loses its link.
+//! A member goes into quarantine if the only leader that it hears from is a voter on the other side. A side that has a
+//! leader continues. The quarantined member retires its data directory, because after a restart the other side may have
+//! compacted the evidence. A learner or a reader with a different log only loses its link.
 //!
-//! The old copy may lead the other side. A witness refuses its `Hello`, but checks its `Forked`. A refused peer may be
-//! a stray clone, so it stops a member only if an admitted voter is on the other side too, and the remaining voters
-//! cannot elect a leader.
+//! The old copy may be the leader of the other side. A member with evidence against it rejects its `Hello`, but still
+//! checks its `Forked` message. A rejected peer may be a stray clone, so it stops a member only if an admitted voter is
+//! on the other side too, and the remaining voters cannot elect a leader.
 //!
 //! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
 
@@ -36,8 +37,8 @@ impl PeerEvidence {
 }
 
 impl Replica {
-    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects. `disk`
-    /// is the one in the peer's accepted `Hello`.
+    /// Compares the prefix of `peer` with this member's log, and returns whether they contradict each other. If so, the
+    /// link is not used until it reconnects. `disk` is the data directory in the peer's accepted `Hello`.
     #[inline]
     pub(crate) fn detect_fork(
         &mut self,
@@ -46,7 +47,7 @@ impl Replica {
         disk: Option<DataDirectoryId>,
         Prefix { index, hash }: Prefix,
     ) -> bool {
-        let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
+        let Some(hash) = self.member.log().hash_at(index).filter(|own_hash| *own_hash != hash) else { return false };
         self.peer_evidence.forks.insert(peer, Prefix { index, hash });
         // The log of a learner says nothing about a member that has the same id.
         if let Some(disk) = disk
@@ -62,6 +63,7 @@ impl Replica {
         true
     }
 
+    /// Drops a message from a peer on the other side of a fork. A heartbeat may send this member into quarantine.
     #[cold]
     pub(crate) fn receive_across_fork(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Heartbeat { view, .. } = message {
@@ -77,13 +79,13 @@ impl Replica {
         context.ignore(Ignored::Unverified);
     }
 
-    /// Looks for the leader of a fork's other side on a link that is not admitted.
+    /// Inspects a message on a link that is not admitted, to find out whether the other side of a fork has a leader.
     #[cold]
     pub(crate) fn observe_unverified(&mut self, context: &StepContext, from: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Forked(Prefix { index, hash })
                 if self.peer_evidence.rejected_copies.contains(from)
-                    && self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
+                    && self.member.log().hash_at(*index).is_some_and(|own_hash| own_hash != *hash) =>
             {
                 self.peer_evidence.unverified_forks.insert(from);
                 self.peer_evidence.known_forks.insert(from);
@@ -97,6 +99,7 @@ impl Replica {
         }
     }
 
+    /// Whether this member has no leader, and too many voters are on the other side of a fork to elect one.
     fn is_outvoted(&self, context: &StepContext) -> bool {
         self.election.misses_leader(&self.member, context.now)
             && prevents_election(

@@ -1,8 +1,9 @@
-//! Which disk is at the other end of a link, and whether its votes, its log and its state can be trusted.
+//! Determines which data directory is at the other end of a link, and whether its votes, its log and its state can be
+//! trusted. In these modules, a member's data directory is also called its *disk*.
 //!
-//! Paxos assumes that a member is one disk that forgets nothing unnoticed. [`links`] admits only such peers, and
-//! [`PeerEvidence`] keeps the evidence against the others. The handlers may refuse a peer, put this member's own log in
-//! doubt, or stop the member.
+//! Paxos assumes that each member is one data directory that never loses data unnoticed. [`links`] admits only such
+//! peers, and [`PeerEvidence`] keeps the evidence against the others. The handlers may reject a peer, put this member's
+//! own log in doubt, or stop the member.
 //!
 //! # Only a voter may stop a member
 //! A message may make its receiver retire its disk or exit only if it comes from an *accepted voter*: a member that
@@ -10,12 +11,13 @@
 //! may be a stray process, and one message of such a process must not cost the cluster its votes. That includes a
 //! learner, a reader, a removed member, and a peer that only claims the id of a voter.
 //!
-//! Ignoring the verdict of another peer is safe, because it has the same effect as the loss of that message. Agreement
-//! never depends on a verdict arriving: a member that has evidence against a process rejects that process itself, and
-//! counts none of its votes, whether or not the process believes it. Retiring only adds that the disk stays out after
-//! a restart. A voter sends its `Hello` before each verdict, and repeats both while the accused process keeps calling.
-//! So a verdict that was lost, or has overtaken the `Hello`, takes effect later. A verdict names the disk and the
-//! incarnation that it is meant for, so a late one cannot hit a restarted process.
+//! Call such a message a *verdict*. Ignoring the verdict of any other peer is safe, because it has the same effect as
+//! the loss of that message. Agreement never depends on a verdict arriving: a member that has evidence against a
+//! process rejects that process itself, and counts none of its votes, whether or not the process believes it. Retiring
+//! only ensures that the disk also stays out after a restart. A voter sends its `Hello` before each verdict, and
+//! repeats both while the rejected process keeps sending its own `Hello`. So a verdict that was lost, or has overtaken
+//! the `Hello`, takes effect later. A verdict names the disk and the incarnation that it is meant for, so a late one
+//! cannot affect a restarted process.
 
 pub(super) mod copies;
 mod divergence;
@@ -33,19 +35,22 @@ use alloc::collections::BTreeMap;
 use copies::Copies;
 use divergence::Checkpoints;
 
+/// The evidence that this member keeps to detect copied data directories, forked logs and diverged states.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerEvidence {
     copies: Copies,
     checkpoints: Checkpoints,
-    /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
+    /// The peers whose log differs from this member's, each with a prefix of this member's log that the peer
+    /// contradicts.
     forks: BTreeMap<NodeId, Prefix>,
-    /// Those of `forks` that were accepted voters when the fork was found.
+    /// The peers in `forks` that were accepted voters when the fork was found.
     forked_voters: NodeSet,
     /// The links on which the disk of a member was rejected as an old copy.
     rejected_copies: NodeSet,
-    /// Those of `rejected_copies` that have shown another log.
+    /// The peers in `rejected_copies` that have shown a different log.
     unverified_forks: NodeSet,
-    /// The members with either kind, until they are admitted again. Operators need them after the link has gone.
+    /// The members with a fork of either kind, until they are admitted again. This set outlives the link, because
+    /// operators need to see it.
     pub(crate) known_forks: NodeSet,
 }
 

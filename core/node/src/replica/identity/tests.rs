@@ -1,4 +1,5 @@
-//! Tests of who may stop a member. Each accuser tries each accusation, and only a voter may succeed.
+//! Tests of who may stop a member. Several kinds of peer (the accusers) each send the messages that would stop a member
+//! (the victim). Only a voter may succeed.
 
 use crate::{
     batch::Batch,
@@ -30,7 +31,7 @@ const NO_MEMBER: NodeId = NodeId(9);
 struct Accuser {
     name: &'static str,
     id: NodeId,
-    /// `None` for a peer that never sends one.
+    /// The accuser's `Hello`; `None` for a peer that never sends one.
     hello: Option<Box<Hello>>,
 }
 
@@ -41,7 +42,7 @@ fn hello_of(cluster: &mut Cluster, id: NodeId) -> Box<Hello> {
 
 /// Three voters and a reader, led by [`OTHER_VOTER`], after the removal of a fifth member.
 fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
-    let draft = ConfigurationSpec {
+    let spec = ConfigurationSpec {
         members: (0..5).map(NodeId).collect(),
         roles: [(READER, ConfiguredRole::Reader)].into(),
         ..Default::default()
@@ -49,7 +50,7 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     // Each accusation gets a new cluster, and five segments of the default size would take most of the test's time.
     let journal = JournalOptions { segment_bytes: 256 << 10, segment_records: 256, ..JournalOptions::default() };
     let options = Options { journal, ..Options::default() };
-    let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Tape::default(), ());
+    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, Tape::default(), ());
     cluster.start_all();
     assert!(cluster.elect(VICTIM));
     cluster.run_for(Nanos::secs(1));
@@ -92,10 +93,10 @@ impl Accuser {
         cluster.step(VICTIM, Input::Peer { from: self.id, message });
     }
 
-    fn reject(&self, cluster: &mut Cluster, why: LinkRejection) {
+    fn reject(&self, cluster: &mut Cluster, reason: LinkRejection) {
         let Hello { nonce, incarnation, .. } = *hello_of(cluster, VICTIM);
         self.connect(cluster, |_| ());
-        self.send(cluster, PeerMessage::Refused { nonce, incarnation, why });
+        self.send(cluster, PeerMessage::Refused { nonce, incarnation, why: reason });
     }
 
     /// Claims to lead the next view.
@@ -134,17 +135,28 @@ fn false_prefix(cluster: &mut Cluster) -> Prefix {
 
 #[test]
 fn only_a_voter_stops_a_member_by_rejecting_its_hello() {
-    use LinkRejection as Why;
     let mut successes: Vec<String> = Vec::new();
-    let harmless = [Why::Version, Why::Genesis, Why::Cluster, Why::NotAMember, Why::Disk, Why::Taken(Epoch(9))];
-    for why in harmless.into_iter().chain([Why::OldCopy, Why::Clone, Why::Incarnation, Why::Outdated(9)]) {
+    let harmless = [
+        LinkRejection::Version,
+        LinkRejection::Genesis,
+        LinkRejection::Cluster,
+        LinkRejection::NotAMember,
+        LinkRejection::Disk,
+        LinkRejection::Taken(Epoch(9)),
+    ];
+    for reason in harmless.into_iter().chain([
+        LinkRejection::OldCopy,
+        LinkRejection::Clone,
+        LinkRejection::Incarnation,
+        LinkRejection::Outdated(9),
+    ]) {
         let accusers = successful_accusers(|cluster, accuser| {
             let node = cluster.member(VICTIM).node.as_mut().unwrap();
             node.with_test_context(|replica, _| replica.set_binary(Some(BinaryInfo { version: 1, names: [].into() })));
-            accuser.reject(cluster, why);
+            accuser.reject(cluster, reason);
             has_stopped(cluster)
         });
-        successes.extend(accusers.iter().map(|name| format!("{why:?}: {name}")));
+        successes.extend(accusers.iter().map(|name| format!("{reason:?}: {name}")));
     }
     assert_eq!(successes, ["Clone: voter", "Incarnation: voter", "Outdated(9): voter"]);
 }
@@ -184,7 +196,8 @@ fn only_a_voter_proves_a_fork() {
     }
 }
 
-/// `ios doctor` would advise a takeover, and the takeover would not count the accused member as part of a quorum.
+/// After a false report, `ios doctor` would recommend a takeover, and the takeover would not count the accused member
+/// as part of a quorum.
 #[test]
 fn a_member_is_reported_as_forked_only_on_its_own_evidence() {
     let accusers = successful_accusers(|cluster, accuser| {
@@ -220,7 +233,7 @@ fn only_a_voter_proves_a_fork_by_contradicting_a_committed_entry() {
             context.out.pop()
         });
         let Some(Output::Send { message: PeerMessage::Fetch { nonce, .. }, .. }) = fetch else { panic!("{fetch:?}") };
-        // One of these replaces the change of the members.
+        // One of these no-ops contradicts the committed membership change.
         let entries = (1..=status.commit_index.0).map(|index| (Index(index), Batch::noop())).collect();
         accuser.send(cluster, PeerMessage::Entries { nonce, leading: None, entries });
         has_stopped(cluster)
@@ -228,7 +241,8 @@ fn only_a_voter_proves_a_fork_by_contradicting_a_committed_entry() {
     assert_eq!(accusers, ["voter"]);
 }
 
-/// The victim would store the false votes, and would later prove to the real voter that its disk is an old copy.
+/// Otherwise the victim would store the false votes, and would later convince the real voter that its data directory is
+/// an old copy.
 #[test]
 fn only_a_voter_reports_its_own_votes() {
     let accusers = successful_accusers(|cluster, accuser| {
@@ -270,7 +284,7 @@ fn a_member_that_is_up_to_date_believes_only_a_voter_that_more_is_committed() {
 }
 
 #[test]
-fn a_clone_retires_on_the_verdict_of_a_voter_that_hears_the_original() {
+fn a_clone_retires_when_rejected_by_a_voter_that_is_linked_to_the_original() {
     let (original, _) = cluster_and_accusers();
     let mut copy = original.clone();
     for id in [VICTIM, VOTER, OTHER_VOTER, READER] {
@@ -280,10 +294,10 @@ fn a_clone_retires_on_the_verdict_of_a_voter_that_hears_the_original() {
     let hello = hello_of(&mut copy, VICTIM);
     let start: Start = hello.start();
 
-    let mut peer_evidence = original.take(VOTER.0);
+    let mut voter_node = original.take(VOTER.0);
     let mut outputs = Vec::new();
-    peer_evidence.step(copy.now, Input::Newcomer(hello), &mut outputs);
-    peer_evidence.step(copy.now, Input::Peer { from: VICTIM, message: PeerMessage::ChallengeAck(start) }, &mut outputs);
+    voter_node.step(copy.now, Input::Newcomer(hello), &mut outputs);
+    voter_node.step(copy.now, Input::Peer { from: VICTIM, message: PeerMessage::ChallengeAck(start) }, &mut outputs);
 
     copy.step(VICTIM, Input::Link { peer: VOTER, up: true });
     for output in outputs {

@@ -1,5 +1,5 @@
-//! What a member knows of the [programs](crate::configuration::program) in its cluster, and the leader's check of
-//! commands against them.
+//! What a member knows about the [binaries](crate::configuration::binary) that run in its cluster, and the leader's
+//! check that they can all execute a command.
 
 use crate::{
     configuration::binary::{BinaryInfo, MemberBinaries, Versions},
@@ -13,38 +13,38 @@ use crate::{
 };
 
 impl Member {
-    /// Empty if the service announces no program.
+    /// The binary of each member and learner, as far as it is known. Empty if the service does not describe its binary.
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
-        let Some(own) = &self.links.program else { return MemberBinaries::new() };
+        let Some(own_binary) = &self.links.program else { return MemberBinaries::new() };
         let logged = match self.paxos.role() {
             Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
             _ => None,
         };
         let binary_of = |id| match self.links.binary_of(id) {
-            _ if id == self.id => Some(own),
+            _ if id == self.id => Some(own_binary),
             announced if self.links.is_known(id) => announced,
             // An earlier leader may have heard from this member more recently.
             announced => logged.and_then(|logged| logged.get(&id)).or(announced),
         };
         let ids = self.members().union(self.links.learner_ids()).union(self.reservations().keys().copied().collect());
         let binaries = ids.iter().map(|id| (id, binary_of(id)));
-        binaries.filter(|(id, program)| program.is_some() || self.members().contains(*id)).collect()
+        binaries.filter(|(id, binary)| binary.is_some() || self.members().contains(*id)).collect()
     }
 
-    /// The version of this member's program, and that of the cluster.
+    /// The version of this member's binary, and the version of the cluster.
     pub(crate) fn binary_version(&self) -> Option<(u32, u32)> {
-        self.links.program.as_ref().map(|program| (program.version, self.links.version))
+        self.links.program.as_ref().map(|binary| (binary.version, self.links.version))
     }
 
     pub(super) fn versions(&self) -> Option<Versions> {
-        let members = self.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.version)));
+        let members = self.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.version)));
         self.links.program.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })
     }
 }
 
 impl Replica {
-    pub(crate) fn set_binary(&mut self, program: Option<BinaryInfo>) {
-        self.member.links.program = program;
+    pub(crate) fn set_binary(&mut self, binary: Option<BinaryInfo>) {
+        self.member.links.program = binary;
     }
 
     #[inline]
@@ -52,8 +52,8 @@ impl Replica {
         self.member.links.version = version;
     }
 
-    /// Refuses the newly queued commands that fail `check`. A leader waits with that until it has executed the entries
-    /// of earlier leaders, and proposes no command before.
+    /// Rejects the newly queued commands that fail `check`. A leader postpones the check until it has executed the
+    /// entries of earlier leaders. It proposes no command before that.
     #[inline]
     pub(crate) fn check_queued(
         &mut self,

@@ -19,7 +19,7 @@ impl Replica {
         self.update_capacities();
     }
 
-    /// Schedules a proposal if the members' capacities or programs differ from those in the log.
+    /// Schedules a proposal if the members' capacities or binaries differ from those in the log.
     pub(crate) fn update_capacities(&mut self) {
         let Some(leader) = self.member.paxos.leader() else { return };
         let logged = &leader.capacities;
@@ -35,7 +35,7 @@ impl Replica {
             }
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
-        let binaries = self.member.binaries().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
+        let binaries = self.member.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.clone())));
         let current = leave_out_small_voters(&self.member, leader, Capacities(rows.collect(), binaries.collect()));
         let pending = (current != *logged).then_some(current);
         if let Some(leader) = self.member.paxos.leader_mut() {
@@ -56,12 +56,14 @@ impl Replica {
     }
 }
 
-/// Leaves out all voters that are too small, or none: a single one that counts already stops all growth.
+/// Excludes the voters that are too small for the state from the cluster's quota, if the others form both quorums. It
+/// excludes all of them or none, because a single small voter that still counts would stop all growth.
 fn leave_out_small_voters(member: &Member, leader: &Leader, mut capacities: Capacities) -> Capacities {
     let mut small = NodeSet::EMPTY;
     for (id, row) in &capacities.0 {
         // A member that has grown to the size of the others counts again, even if the cluster is above its quota.
-        let has_cluster_size = leader.capacities.lowest().is_some_and(|it| row.service_bytes >= it.service_bytes);
+        let has_cluster_size =
+            leader.capacities.lowest().is_some_and(|lowest| row.service_bytes >= lowest.service_bytes);
         let is_left_out = leader.capacities.leaves_out(*id) && !has_cluster_size;
         if (Capacity { is_left_out, ..*row }).is_too_small_for(leader.state_bytes) {
             small.insert(*id);
@@ -73,8 +75,8 @@ fn leave_out_small_voters(member: &Member, leader: &Leader, mut capacities: Capa
     capacities
 }
 
-/// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
-/// that a cluster above its quota can still replace its members.
+/// Checks that a learner has enough capacity for the state. A learner that is as large as the smallest voter always
+/// passes, so that a cluster above its quota can still replace its members.
 pub(super) fn check_capacity(
     member: &Member,
     leader: &Leader,

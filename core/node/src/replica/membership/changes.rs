@@ -1,16 +1,17 @@
 //! An operator's request to change the configuration, and the leader's checks of it.
 //!
-//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on these checks. If an
+//! A leader rejects a change that might leave the cluster unavailable. Safety does not depend on these checks. If an
 //! unchecked change is committed, it either takes effect by the rules of [`super`] or has no effect.
 //!
-//! A voter is identified by its disk. Here, a *new disk* is the disk of a learner that the change makes a voter.
+//! A voter is identified by its disk, that is, its data directory. Here, a *new disk* is the disk of a learner that the
+//! change makes a voter.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeReply`)
 //! A follower that [forwards](crate::replica::flow::forwarding) a client's writes also forwards that client's changes.
 //! The leader checks a forwarded change in the same way as a change from one of its own clients.
 //! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
-//!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
-//! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
+//!   first copy gets a reply, and only from that leader. So a rejection is final: no other copy can be accepted.
+//! - *Loss, or another leader.* If the follower gets no reply within two election timeouts, or learns of another view,
 //!   it reports that the outcome is unknown. It never sends the message again.
 //! - *Delay.* A change carries the number of the epoch that it is meant to start. So a delayed change has no effect if
 //!   another change has already started that epoch.
@@ -53,9 +54,11 @@ impl Forwards {
         rejection: Option<Box<str>>,
     ) {
         match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
-            Some(sent) => {
-                respond(context, sent.client, rejection.map_or(Ok(()), |why| Err(Rejection::NoChange(why.into()))))
-            }
+            Some(sent) => respond(
+                context,
+                sent.client,
+                rejection.map_or(Ok(()), |reason| Err(Rejection::NoChange(reason.into()))),
+            ),
             None => context.ignore(Ignored::Unsolicited),
         }
     }
@@ -94,8 +97,8 @@ impl Replica {
     pub(crate) fn change_forwarded(&mut self, context: &mut StepContext, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest_nonce = match self.member.paxos.leader_mut() {
-            // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
-            // ascending order. Both kinds therefore share the entry whose key has `true`.
+            // Changes and urgent commands travel in the same queue of the link, so their nonces arrive in ascending
+            // order. Both kinds therefore share the entry whose key has `true`.
             Some(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
             }
@@ -114,7 +117,7 @@ impl Replica {
         context.send_to(from, PeerMessage::ChangeReply { nonce, rejection });
     }
 
-    /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
+    /// Validates a change and queues it as the next proposal. The error is the reason for the rejection.
     pub(super) fn queue_change(
         &mut self,
         context: &mut StepContext,
@@ -172,8 +175,8 @@ fn check_change(member: &Member, leader: &Leadership<Leader>, change: &Change) -
     Ok(changed)
 }
 
-/// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
-/// is connected.
+/// Checks that the members can read an entry of this feature level. A member that the change removes is checked only if
+/// it is connected.
 fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
     let is_older = |id: &NodeId| {
         if *id == member.id { member.options.level < level } else { member.links.is_older_than(*id, level) }
@@ -185,9 +188,9 @@ fn check_versions(member: &Member, configuration: &Configuration, level: u32) ->
     }
 }
 
-/// Checks that the responsive, up-to-date voters of the new configuration form both a phase 1 and a phase 2 quorum: a
-/// member votes in an epoch only once it holds all earlier entries. Without `force`, this must hold even if one new
-/// disk fails.
+/// Checks that the responsive, up-to-date voters of the new configuration form both a phase 1 and a phase 2 quorum.
+/// They must be up to date because a member votes in an epoch only once it holds all earlier entries. Without `force`,
+/// the quorums must remain even if one new disk fails.
 fn check_voters(
     member: &Member,
     now: Time,
@@ -223,8 +226,8 @@ fn check_voters(
     }
 }
 
-/// Whether a member would need long to reach the end of this epoch. One that has had no time to answer a new leader is
-/// trusted only if it is a voter already.
+/// Whether a member would take a long time to reach the end of this epoch. A member that has had no time to respond to
+/// a new leader is assumed to be up to date only if it is already a voter.
 fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
     leader
         .acks
@@ -258,12 +261,12 @@ fn check_new_disk(
 /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
 fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
     let recent_since = now - member.timeout();
-    member.links.status(id).is_some_and(|(status, at)| {
+    member.links.status(id).is_some_and(|(status, reported_at)| {
         let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
         let has_all_entries = status.commit_index >= member.commit_index();
         status.wants_vote()
             && status.epoch == member.paxos.epoch()
-            && at >= recent_since
+            && reported_at >= recent_since
             && (is_nearly_current || has_all_entries)
     })
 }

@@ -1,4 +1,4 @@
-//! The state that a replica keeps while it moves from one epoch to the next. [`super`] has the rules.
+//! The state that a replica keeps while it moves from one epoch to the next. The rules are in [`super`].
 
 use crate::{
     ids::{Index, NodeId, View},
@@ -12,15 +12,16 @@ pub(crate) struct Epochs {
     pub(super) recording_end: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
     pub(super) is_entering: bool,
-    /// Whether this disk had a vote in an earlier epoch and has none now.
+    /// Whether this data directory had a vote in an earlier epoch and has none now.
     pub(in crate::replica) is_removed: bool,
     /// The time at which this member will stop, if it has been removed.
     pub(super) leaves_at: Option<Time>,
-    /// Since when this learner has had the links of a member, without a sign of that member's disk.
+    /// For a learner that uses the id of a member: since when the voters have admitted it, without any sign of that
+    /// member's old data directory.
     pub(super) unopposed_since: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
     pub(in crate::replica) latest_view: View,
-    /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
+    /// The latest `Prepare` of a later epoch: its sender, its view, and the first index that it requests.
     pub(super) deferred_prepare: Option<(NodeId, View, Index)>,
 }
 

@@ -1,5 +1,5 @@
-//! Learners: disks of the cluster without a vote. A learner is either a new disk that is waiting to become a voter, or
-//! a removed disk.
+//! Learners: disks (data directories) that belong to the cluster but have no vote. A learner is either a new disk that
+//! is waiting to become a voter, or a removed disk.
 //!
 //! Both ends of a link to a learner periodically report their [`PeerStatus`] in a `Standing` message. So any member
 //! can tell a learner the latest epoch and commit index, even if the learner does not know the leader's address yet.
@@ -7,25 +7,27 @@
 //! snapshots, and both are valid in every epoch.
 //!
 //! # Clients
-//! A new disk [forwards](crate::replica::flow::forwarding) commands and asks for [read
+//! A new disk [forwards](crate::replica::flow::forwarding) commands and requests [read
 //! indexes](crate::replica::reads::read_index) as a follower does. Neither is a vote. But several disks may do so under
 //! one member id in one epoch, and each counts its incarnations from the start. So a learner mixes the nonce of its
 //! disk into the incarnation that identifies its requests.
 //!
 //! # Reservations
-//! A [`Reservation`] is part of an epoch's configuration, so it survives whatever the log survives. It gives no vote.
-//! If it asks for a promotion, the leader requests the change that an operator would, under the same
-//! [checks](super::changes). Every leader repeats that while the reservation exists. The change names its epoch, so
-//! it has no effect after a cancellation, or after the same change of another leader.
+//! A [`Reservation`] is part of an epoch's configuration, so it is as durable as the log. It gives no vote. If it calls
+//! for a promotion, the leader makes the change that an operator would request, with the same [checks](super::changes).
+//! Every leader retries that while the reservation exists. The change names its epoch, so it has no effect after a
+//! cancellation, or after another leader has made the same change.
 //!
-//! A learner with a [name](Addresses::name) stops when its reservation is cancelled, as in etcd. Rosters no longer show
-//! it then, so nobody promotes it. It records nothing, so if an outdated leader has misled it, it can start again.
+//! A learner with a [name](Addresses::name) stops when its reservation is cancelled, as in etcd. From then on it is
+//! missing from the member list, so nobody promotes it. The learner does not record the cancellation, so it can start
+//! again if an outdated leader has misled it.
 //!
 //! # Replacing a lost disk
-//! A member has one link for each id, and gives it to a learner only while the voter is silent. So a learner that both
-//! quorums admit, and that nobody refuses, knows that they do not hear the old disk. After `replace_after` it asks for
-//! the vote, and the leader treats that like a reservation. The change goes through the log, so it is safe even if the
-//! old disk still runs. The wait only gives that disk time to come back.
+//! A member has one link for each id, and gives it to a learner only while the voter with that id is silent. So a
+//! learner that is admitted by both quorums, and rejected by nobody, knows that those members do not hear from the old
+//! disk. After `replace_after` it requests the vote, and the leader treats that like a reservation. The change goes
+//! through the log, so it is safe even if the old disk is still running. The wait only gives that disk time to come
+//! back.
 //!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
@@ -62,7 +64,7 @@ const LAG_MEMORY_TIMEOUTS: u64 = 8;
 impl Member {
     /// This member's own addresses, if they have a name.
     pub(crate) fn named_addresses(&self) -> Option<&Addresses> {
-        self.options.addresses.get(&self.id).filter(|own| own.name.is_some())
+        self.options.addresses.get(&self.id).filter(|addresses| addresses.name.is_some())
     }
 
     pub(crate) fn reservations(&self) -> &BTreeMap<NodeId, Reservation> {
@@ -101,11 +103,11 @@ impl Member {
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // A learner's addresses are unknown until its first report.
-            let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote())?;
+            let (status, reported_at) = self.links.status(id).filter(|(status, _)| status.wants_vote())?;
             if status.addresses.name.is_some() && !self.is_member_or_reserved(id) {
                 return None;
             }
-            let silent = Some(now.since(at));
+            let silent = Some(now.since(reported_at));
             let commit_index = Some(status.commit_index);
             Some((id, MembershipEntry { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
@@ -129,12 +131,12 @@ impl Member {
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Nanos> {
         let last_ack = if let Some(leader) = self.paxos.leader() { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
-        last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
+        last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|contact_at| now.since(contact_at))
     }
 }
 
 impl Replica {
-    /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
+    /// Follows the leader of `view` without a promise. Requests that wait for another leader are rejected.
     pub(super) fn follow_as_learner(&mut self, context: &mut StepContext, view: View) {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
@@ -150,7 +152,8 @@ impl Replica {
         }
         if !self.member.votes() {
             self.member.paxos.observe_commit_index(status.commit_index);
-            // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
+            // Fetch only from a peer that is ahead. Only one fetch is in flight, so fetches from a peer that lags too
+            // could crowd out all useful ones.
             if status.commit_index > self.member.commit_index() {
                 self.catch_up.fetch_if_missing(context, &self.member, from);
             }
@@ -158,8 +161,9 @@ impl Replica {
             && status.commit_index > self.member.commit_index()
             && !(self.member.links.is_verified(from) && self.member.quorums().readers().contains(from))
         {
-            // The election may wait for a batch that no reachable voter has. But readers report at every election,
-            // and may be far or slow. The regular fetch asks them last.
+            // The election may be waiting for a batch that no reachable voter has, so fetch it from this peer. Readers
+            // are excluded, because they report at every election and may be far away or slow. The regular fetch tries
+            // them last.
             self.catch_up.fetch_up_to(context, &self.member, from, status.commit_index);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
@@ -174,22 +178,24 @@ impl Replica {
     }
 
     /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
-    /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
+    /// delay the member refers its clients to the leader, and replies to the client that requested the removal.
     pub(crate) fn leave_if_removed(&mut self, context: &StepContext) {
         let must_leave = self.member.epochs.is_removed || has_lost_reservation(&self.member, &self.forwards);
         if must_leave && self.member.paxos.known_commit_index() >= self.member.paxos.epoch_start() {
-            let at = *self.member.epochs.leaves_at.get_or_insert(context.now + self.member.response_timeout());
-            if context.now >= at && !self.member.epochs.is_entering {
+            let leaves_at = *self.member.epochs.leaves_at.get_or_insert(context.now + self.member.response_timeout());
+            if context.now >= leaves_at && !self.member.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.member.paxos.epoch() });
             }
         }
     }
 
-    /// At the leader, promotes a learner that is ready, if it or its reservation asks for that.
+    /// At the leader, promotes a learner that is ready, if the learner or its reservation requests that.
     pub(crate) fn promote_learner(&mut self, context: &mut StepContext) {
         let membership = self.member.membership(context.now, self.member.paxos.configuration());
-        for (id, disk) in &membership.learners {
-            let is_expected = |it: &Reservation| it.promotes && it.addresses.shares_peer_with(&disk.addresses);
+        for (id, learner) in &membership.learners {
+            let is_expected = |reservation: &Reservation| {
+                reservation.promotes && reservation.addresses.shares_peer_with(&learner.addresses)
+            };
             let edit = if membership.reservations.get(id).is_some_and(is_expected) {
                 Edit { add: NodeSet::only(*id), ..Edit::default() }
             } else if self.member.links.status(*id).is_some_and(|(status, _)| status.request == VoteRequest::Replace) {
@@ -197,7 +203,8 @@ impl Replica {
             } else {
                 continue;
             };
-            // A cluster of one can only grow through a cluster of two, which needs both.
+            // Force the change if there is only one voter: such a cluster can only grow through a cluster of two, which
+            // tolerates no failure.
             if let Ok(Some(change)) = membership.edited(&edit)
                 && self.queue_change(context, &change, membership.has_one_voter()).is_ok()
             {
@@ -209,7 +216,9 @@ impl Replica {
     /// At a learner, measures for how long the voter with its id has been silent.
     pub(crate) fn observe_old_disk(&mut self, now: Time) {
         let member = &self.member;
-        let admits = |id: &NodeId| member.links.status(*id).is_some_and(|(_, at)| at >= member.repeated_since(now));
+        let admits = |id: &NodeId| {
+            member.links.status(*id).is_some_and(|(_, reported_at)| reported_at >= member.report_cutoff(now))
+        };
         let is_unopposed = !member.votes()
             && member.members().contains(member.id)
             && member.rejection(now).is_none()
@@ -249,7 +258,8 @@ pub(crate) fn has_lagging_learner(member: &Member, now: Time) -> bool {
     member.links.learner_ids().iter().any(|id| member.links.lagged_at(id) > recent)
 }
 
-/// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
+/// Whether this is a named learner whose reservation was cancelled. Only the leader's epoch counts, because a new
+/// learner passes through the epochs before its reservation while it catches up.
 fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
     let leader_view = forwards.observed_view;
     !member.is_member_or_reserved(member.id)

@@ -1,7 +1,8 @@
 //! Changes of the configuration: how an epoch ends, and how a replica enters the next one.
 //!
-//! [`Epochs`](epochs::Epochs) owns the progress from one epoch to the next. The handlers ask [`crate::paxos`] to enter
-//! an epoch, and tell every part that it has ended. The checks of a change only read.
+//! [`Epochs`](epochs::Epochs) owns the progress from one epoch to the next. The handlers call [`crate::paxos`] to enter
+//! an epoch, and tell the other parts of the replica that the old one is over. The checks in [`changes`] only read the
+//! state. In these modules, a member's data directory is also called its *disk*.
 //!
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
@@ -25,7 +26,7 @@
 //!    everything up to b is committed, and the receiver fetches those entries. The receiver keeps the latest `Prepare`
 //!    of a later epoch until it has entered that epoch, because the candidate waits for the receiver's promise.
 //! 4. *The leader* broadcasts the commit index as soon as that index reaches b, so that all members enter together. The
-//!    leader enters with a promise of its own first view, and asks for promises at once, without a pre-vote. It does so
+//!    leader enters with a promise of its own first view, and requests promises at once, without a pre-vote. It does so
 //!    even if it has become a reader, and then [hands over](super::election::transfer).
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
 //!    that still wait for their index are confirmed again in the next epoch. When a replica leaves an epoch, both the
@@ -43,7 +44,7 @@
 //!   entries. So a candidate never decides an index of an earlier epoch: it starts above its commit index, and a
 //!   replica that has lost an older entry fetches that entry before it campaigns.
 //! - *A new disk* knows nothing of the lost disk's acceptances and promises. Those matter only in the old epoch, in
-//!   which the new disk does not vote. In that epoch, the lost disk counts as a voter that never answers, and quorums
+//!   which the new disk does not vote. In that epoch, the lost disk counts as a voter that never responds, and quorums
 //!   tolerate such a voter.
 //! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before the identity is
 //!   durable, the disk is still in the old epoch, and the replica repeats the writes of rule 2: nothing was promised in
@@ -54,22 +55,24 @@
 //! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. It proposes nothing
 //!   above b. All indexes up to b are committed already, so it can only propose the committed batches again.
 //! - *Reads at the old leader*: without delegates, the old leader is the first to know that b is committed, and stops
-//!   answering reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index
-//!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. If the
-//!   next epoch is active, one of the members that answer has accepted b, so the quorum read waits for b as well.
+//!   serving reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index is
+//!   b, and rule 5 applies when b is committed. A quorum read queries a phase 1 quorum of the epoch of the member that
+//!   serves it. If the next epoch is active, one of the members that respond has accepted b, so the quorum read waits
+//!   for b as well.
 //!
 //! # Why it is live
-//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. They hear of the new
-//! epoch, because a member without a leader never stays silent. It sends pre-votes or, if it cannot lead, its status.
-//! That matters when all votes move: a member that has entered may be a reader now, and one that has not may still be.
+//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. They learn of the
+//! new epoch, because a member without a leader never stays silent: it sends pre-votes or, if it cannot lead, its
+//! status. The status matters when a change moves all votes to other members. Then a member that has entered may now be
+//! a reader, and a member that has not entered may still be one, so neither can send a pre-vote.
 //!
 //! If no member has entered, none rejects the old epoch, so the voters of the old epoch can finish it. There is one
-//! exception, which needs two conditions. First, disk damage destroys the same entry of the old epoch at every member
-//! that has entered. Second, the remaining members contain no phase 2 quorum of the old epoch.
+//! exception, which needs two conditions. First, disk corruption destroys the same entry of the old epoch at every
+//! member that has entered. Second, the remaining members contain no phase 2 quorum of the old epoch.
 //!
 //! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, phase 2 needs
-//! every member. So one damaged member is enough to cause this, if that member fails before it has told the others that
-//! the epoch is over. The cluster serves no wrong data, but it is unavailable.
+//! every member. So one corrupted member is enough to cause this, if that member fails before it has told the others
+//! that the epoch is over. The cluster serves no wrong data, but it is unavailable.
 
 mod capacities;
 pub(super) mod changes;
@@ -112,7 +115,7 @@ impl Member {
             && !self.paxos.has_lost_state()
     }
 
-    /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
+    /// Whether this replica may vote and request votes: its disk has a vote, and it is not between two epochs.
     #[inline]
     pub(super) fn may_vote(&self) -> bool {
         self.votes() && !self.epochs.is_entering && !self.epoch_is_over()
@@ -127,7 +130,7 @@ impl Replica {
     // ---- Entering the next epoch.
 
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
-    /// whenever the commit index may have risen, before any read is answered.
+    /// whenever the commit index may have risen, before any read is served.
     pub(crate) fn end_epoch(&mut self, context: &mut StepContext) -> bool {
         if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
@@ -175,10 +178,10 @@ impl Replica {
         {
             context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
             self.election.abort_requested_transfer(context);
-            // Waiting requests stay queued; their clients are not refused.
+            // Waiting requests stay queued, and are not rejected.
             self.campaign(context, view);
         } else {
-            // Entering the epoch has already ended the role.
+            // `Paxos::enter` has already made this member a follower, so `promise` returns no role to clean up.
             _ = self.member.paxos.promise(context, view);
             self.view_changed(context);
             self.role_ended(context, ended_role, StepDown::HigherView);
@@ -186,8 +189,8 @@ impl Replica {
     }
 
     /// Puts the epoch into the high bits of this replica's request numbers. In an earlier epoch another disk may have
-    /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
-    /// this disk.
+    /// sent requests under the same member id and incarnation, and a late response to that disk must not be mistaken
+    /// for a response to this one.
     pub(super) fn rebase_request_numbers(&mut self) {
         let first = u64::from(self.member.paxos.epoch().0) << REQUEST_NUMBER_BITS;
         self.catch_up.raise_counter_to(first);
@@ -195,7 +198,7 @@ impl Replica {
         self.forwards.raise_counter_to(first);
     }
 
-    /// The new epoch is durable: this replica votes in it from now on.
+    /// Called once the new epoch is durable. This replica votes in it from now on.
     pub(super) fn epoch_entered(&mut self, context: &mut StepContext) {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
@@ -203,7 +206,7 @@ impl Replica {
         let first = self.member.paxos.epoch_start();
         context.emit_event(NodeEvent::Entered { epoch, first });
         if !self.member.votes() {
-            // No peer answers the quorum reads of a learner. Clients are referred to the leader.
+            // No peer responds to the quorum reads of a learner, so refer the clients to the leader.
             self.reads.give_up_quorum_reads(context, &self.member, Time::NEVER);
         }
         if let Some((from, view, first)) =

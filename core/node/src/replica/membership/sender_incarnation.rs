@@ -6,7 +6,8 @@ use crate::{ids::Incarnation, replica::member::Member, service::hash_words};
 /// Set in the incarnation that identifies the requests of a learner.
 const LEARNER_BIT: u64 = 1 << 63;
 
-/// The incarnation in a request, if a learner has sent it. Unlike those of voters, these have no order.
+/// Returns `incarnation` if it comes from the request of a learner. Such incarnations are hashes, so unlike those of
+/// voters they have no order.
 pub(crate) fn as_learner(incarnation: Incarnation) -> Option<Incarnation> {
     (incarnation.0 & LEARNER_BIT != 0).then_some(incarnation)
 }

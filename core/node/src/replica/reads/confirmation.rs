@@ -1,5 +1,5 @@
-//! The rules by which a leader confirms a read index. Only this file can make a [`Confirmed`], and the leader answers
-//! neither a client nor a follower without one.
+//! The rules by which a leader confirms a read index. Only this file can create a [`Confirmed`], and without one the
+//! leader serves no read to a client and sends no read index to a follower.
 
 use super::lease::LeaderLease;
 use crate::{
@@ -20,18 +20,18 @@ impl Confirmed {
     }
 }
 
-/// A read index that a leader has noted after recovering. It still needs the proof that no later leader exists.
+/// A read index that a leader has recorded after recovering. It still needs the proof that no later leader exists.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NotedIndex(Index);
+pub(super) struct RecordedIndex(Index);
 
-impl NotedIndex {
+impl RecordedIndex {
     pub(super) fn get(self) -> Index {
         self.0
     }
 }
 
 /// The index that a read arriving now must see.
-pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) -> NotedIndex {
+pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) -> RecordedIndex {
     let index = match member.options.delegate {
         Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => leader.next_index().minus(1),
@@ -39,11 +39,12 @@ pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) ->
     let covers_commits = leader.covers_commits(index, member.commit_index());
     assert!(covers_commits, "covers_recovered, next_not_counted, next_not_delegated: a read misses no commit");
     assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
-    NotedIndex(index)
+    RecordedIndex(index)
 }
 
-/// The `followers` have shown that they had promised no higher view at some time after the read's arrival.
-pub(super) fn confirm_leader_read(member: &Member, index: NotedIndex, followers: NodeSet) -> Option<Confirmed> {
+/// Confirms `index` if the leader and its `followers` contain a phase 2 quorum. Each of the followers has shown that,
+/// at some time after the read's arrival, it had promised no higher view.
+pub(super) fn confirm_leader_read(member: &Member, index: RecordedIndex, followers: NodeSet) -> Option<Confirmed> {
     is_quorum_with_leader(member, followers).then_some(Confirmed(index.get()))
 }
 
@@ -57,10 +58,11 @@ pub(super) fn confirm_lease_read(
     context: &mut StepContext,
     member: &Member,
     leader: &Leadership<Leader>,
-    held: &LeaderLease,
+    held_lease: &LeaderLease,
 ) -> Option<Confirmed> {
     let lease = member.paxos.configuration().lease()?;
-    let expiry = held.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
+    let expiry =
+        held_lease.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
     if context.now >= expiry {
         context.emit_event(NodeEvent::LeaseExpired { at: expiry });
         return None;

@@ -1,16 +1,16 @@
-//! Leader leases: a leader answers reads alone for a bounded time after a phase 2 quorum acknowledged its heartbeat.
-//! Leases are off by default, because they are the only feature whose safety depends on clocks. They rely on the bound
-//! [`Lease::clock_error_ppm`](crate::configuration::Lease).
+//! Leader leases: a leader serves reads without contacting its peers, for a bounded time after a phase 2 quorum has
+//! acknowledged its heartbeat. Leases are off by default, because they are the only feature whose safety depends on
+//! clocks. They rely on the bound [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
 //! 1. A member that acknowledges a heartbeat *grants* a lease to the sender: for the lease's duration, the member
 //!    promises only views of that sender. The member measures the duration on its own clock, from when it received the
-//!    heartbeat. In that time it answers no other node's `Prepare`, supports no other node's pre-vote, and starts no
-//!    candidacy.
+//!    heartbeat. In that time it responds to no other node's `Prepare`, supports no other node's pre-vote, and starts
+//!    no candidacy.
 //! 2. A member that has just started may have granted a lease before the restart, and does not know to whom. So it
 //!    promises no new view until one lease duration has passed since its start.
 //! 3. A leader holds a lease once its window is open (it has committed and applied the batches that it recovered), and
-//!    a phase 2 quorum (counting the leader) has acknowledged a heartbeat. It then answers reads alone for
+//!    a phase 2 quorum (counting the leader) has acknowledged a heartbeat. It then serves reads alone for
 //!    [`Lease::safe_duration`](crate::configuration::Lease::safe_duration), measured on its own clock from when it
 //!    *sent* the heartbeat. It records a read index, as for other leader reads, and the read waits until that index is
 //!    applied.
@@ -24,14 +24,14 @@
 //! delegates, the read index is the highest proposed index, because a delegate may know before the leader that a batch
 //! is chosen. Waiting for the index to be applied delays the read, but does not make its result stale.
 //!
-//! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. That quorum
-//! intersects the phase 2 quorum that acknowledged the heartbeat. (Phase 1 quorums need not intersect each other, but
-//! each intersects every phase 2 quorum.) Take a member m of both quorums, and its first promise above v. Member m
-//! acknowledged the heartbeat before that promise, because afterwards it would have rejected the heartbeat. If m is the
-//! leader of v, or promised a later view of that leader, then v has no leader any more, and the lease of v is void.
-//! Otherwise rule 1 delayed m's promise, for these reasons:
-//! - Member m made the promise by answering a `Prepare`, or by starting a candidacy itself. The only other way is to
-//!   follow the leader of a higher view, which a grant does not prevent. But there was no such leader yet, because
+//! Suppose the claim is wrong, and take the first point in time at which those members contain a phase 1 quorum. That
+//! quorum intersects the phase 2 quorum that acknowledged the heartbeat. (Phase 1 quorums need not intersect each
+//! other, but each intersects every phase 2 quorum.) Take a member m of both quorums, and its first promise above v.
+//! Member m acknowledged the heartbeat before that promise, because afterwards it would have rejected the heartbeat. If
+//! m is the leader of v, or promised a later view of that leader, then v has no leader any more, and the lease of v is
+//! void. Otherwise rule 1 delayed m's promise, for these reasons:
+//! - Member m made the promise by responding to a `Prepare`, or by starting a candidacy itself. The only other way is
+//!   to follow the leader of a higher view, which a grant does not prevent. But there was no such leader yet, because
 //!   leading takes the promises of a phase 1 quorum.
 //! - Member m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats
 //!   of v only. If it crashed in between, rule 2 applies.
@@ -55,17 +55,17 @@
 //!   relies on nothing granted to the old one. Its followers may promise the new view at once, because their grants are
 //!   to the same leader.
 //! - *A leader that installs a snapshot*, or that a later view has overtaken, steps down first. Reads that its lease
-//!   has confirmed, and that still wait for their index, are then refused like all other reads.
-//! - *Quorum reads* ask a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls back
-//!   to a leader read checks the lease at that moment, not at its arrival.
+//!   has confirmed, and that still wait for their index, are then rejected like all other reads.
+//! - *Quorum reads* query a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls
+//!   back to a leader read checks the lease at the time of the fallback, not at its arrival.
 //! - *Clocks* have a limited resolution, and a driver makes each reading strictly later than the one before. So the
 //!   time that the node sees may be ahead of the actual clock, by less than the transit time of a message.
 //!
 //! # What it costs
-//! After a leader dies, no other is elected until the dead leader's lease is over. If an election needs a member that
-//! has just started, it also waits until that member has run for one lease duration. A leadership transfer has no
-//! additional cost, because the leader releases its leases. A member that misses the release answers the successor's
-//! repeated `Prepare` once its own grant is over.
+//! After a leader dies, no other is elected until the dead leader's lease has expired. If an election needs a member
+//! that has just started, it also waits until that member has run for one lease duration. A leadership transfer has no
+//! additional cost, because the leader releases its leases. A member that misses the release responds to the
+//! successor's repeated `Prepare` once its own grant has expired.
 
 use super::Reads;
 use crate::{ids::NodeId, replica::member::Member, time::Time};
@@ -107,10 +107,11 @@ impl LeaderLease {
     }
 
     /// Renews the lease from the latest heartbeat that a quorum has acknowledged by now. A member that acknowledged one
-    /// heartbeat counts for all earlier ones. `by_quorum` tells whether a phase 2 quorum has acknowledged a heartbeat.
-    pub(super) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
-        while let Some((_, sent)) = self.heartbeats.pop_front_if(|(number, _)| by_quorum(*number)) {
-            self.since = Some(sent);
+    /// heartbeat counts for all earlier ones. `is_acknowledged` tells whether a phase 2 quorum has acknowledged a
+    /// heartbeat.
+    pub(super) fn renew(&mut self, is_acknowledged: impl Fn(u64) -> bool) {
+        while let Some((_, sent_at)) = self.heartbeats.pop_front_if(|(number, _)| is_acknowledged(*number)) {
+            self.since = Some(sent_at);
         }
     }
 
@@ -130,7 +131,7 @@ impl Reads {
         self.grants.last.take_if(|(grantee, _)| *grantee == leader);
     }
 
-    /// Leases end with their epoch.
+    /// Drops all grants, because a lease is valid only within its epoch.
     pub(crate) fn enter_epoch(&mut self) {
         self.grants = Grants::default();
     }
@@ -138,8 +139,8 @@ impl Reads {
     /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.
     pub(crate) fn promise_blocked_until(&self, member: &Member, candidate: NodeId) -> Time {
         let Some(lease) = member.paxos.configuration().lease() else { return Time::ZERO };
-        let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);
-        granted.max(self.grants.started_at).map_or(Time::ZERO, |at| at + lease.duration)
+        let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, granted_at)| granted_at);
+        granted.max(self.grants.started_at).map_or(Time::ZERO, |granted_at| granted_at + lease.duration)
     }
 }
 

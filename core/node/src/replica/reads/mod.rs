@@ -1,19 +1,19 @@
 //! Linearizable reads: at the leader, at a follower ([`read_index`]), by a quorum ([`quorum_read`]) or by a [`lease`].
 //!
-//! [`Reads`] owns the waiting reads and both ends of a lease. It changes nothing else. Its rules are part of the proved
-//! model, and the table in [`crate::paxos`] names them.
+//! [`Reads`] owns the waiting reads, the lease that this member holds and the lease that it has granted. It changes no
+//! other state. Its rules are part of the proved model, and the table in [`crate::paxos`] lists them.
 //!
 //! # Reads at the leader (Raft's ReadIndex)
-//! A leader picks an index when a read arrives. Then it waits until a heartbeat *started after the read arrived*
-//! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
-//! once. Without delegates, the read's index is the commit index. With delegates, it is the highest proposed index,
-//! because a delegate may learn that a write is chosen, and answer the client, before the leader learns it.
+//! A leader picks an index when a read arrives. Then it waits until a heartbeat *started after the read arrived* is
+//! acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated once.
+//! Without delegates, the read's index is the commit index. With delegates, it is the highest proposed index, because a
+//! delegate may learn that a write is chosen, and reply to the client, before the leader learns it.
 //!
 //! Why that is linearizable: no higher view had completed phase 1 when the read arrived. The phase 1 quorum of such a
 //! view would share a member with the quorum that acknowledged the heartbeat. But that member acknowledged the
-//! heartbeat after the read arrived, and had promised nothing higher by then. So every write answered before the read
-//! arrived was proposed in this view or recovered from an earlier view in phase 1. In both cases it is not above the
-//! read's index.
+//! heartbeat after the read arrived, and had promised nothing higher by then. So every write that completed before the
+//! read arrived was proposed in this view or recovered from an earlier view in phase 1. In both cases it is not above
+//! the read's index.
 //!
 //! Reads may share a heartbeat that has not been sent yet, but a read never joins a heartbeat in progress (H14).
 //! Heartbeats are numbered within a view, and a leader never leads the same view again after a restart. So an
@@ -37,7 +37,7 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use confirmation::{
-    Confirmed, NotedIndex, confirm_leader_read, confirm_lease_read, is_quorum_with_leader, record_read_index,
+    Confirmed, RecordedIndex, confirm_leader_read, confirm_lease_read, is_quorum_with_leader, record_read_index,
 };
 use lease::{Grants, LeaderLease};
 use pending_reads::PendingReads;
@@ -50,13 +50,15 @@ pub use request::{Purpose, Read};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
     at_leader: LeaderReads,
-    /// The reads for which this follower asks the leader. The `NodeId` is the leader that was asked.
+    /// The reads for which this follower requests a read index. The `NodeId` is the leader to which the request was
+    /// sent.
     at_follower: PendingReads<NodeId>,
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     lease: LeaderLease,
     grants: Grants,
-    /// The leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
+    /// The leader's log time at the last linearizable read. It is kept here because an idle leader rarely writes it to
+    /// the log.
     leader_time: Time,
 }
 
@@ -78,7 +80,7 @@ pub(crate) struct LeaderReads {
 struct SentReads {
     number: u64,
     /// The index that must be applied first.
-    index: NotedIndex,
+    index: RecordedIndex,
     /// When the first of the reads arrived.
     since: Time,
     /// When the heartbeat was sent.
@@ -98,8 +100,8 @@ impl LeaderReads {
         self.unsent.len() + sent.chain(confirmed).sum::<usize>()
     }
 
-    /// Defers all reads to the next heartbeat, because the leader moves to a new view. That includes confirmed reads:
-    /// the proposal that they wait for may never be committed.
+    /// Defers all reads to the next heartbeat, because the leader moves to a new view. That includes confirmed reads,
+    /// because the proposal that they wait for may never be committed.
     fn confirm_again(&mut self) {
         self.since = self.sent.front().map_or(self.since, |first| first.since);
         let sent = self.sent.drain(..).flat_map(|sent| sent.reads);
@@ -122,9 +124,10 @@ impl Reads {
         Self { grants: Grants::new(now), ..Self::default() }
     }
 
-    /// Heartbeats and leases of the old view count for nothing in the new one.
+    /// Discards the confirmations and the lease of the old view, because they are not valid in the new one.
     pub(super) fn view_changed(&mut self, context: &mut StepContext) {
-        (self.lease, self.leader_time) = Default::default();
+        self.lease = LeaderLease::default();
+        self.leader_time = Time::default();
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
         self.reject_outstanding(context, None);
@@ -138,7 +141,8 @@ impl Reads {
         self.quorum_reads.request_again();
     }
 
-    /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
+    /// Rejects the reads that depend on a leader. That includes confirmed reads, because their index may never be
+    /// committed.
     pub(super) fn reject_all(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
         self.at_leader.confirm_again();
         self.at_leader.unsent.drain(..).for_each(|read| reject_read(context, &read, Rejection::NotLeader { leader }));
@@ -167,7 +171,7 @@ impl Reads {
         self.waiting_for_leader().chain(self.quorum_reads.iter()).map(|read| read.connection)
     }
 
-    /// Accepts a read request. It is answered or refused later.
+    /// Accepts a read request. It is served or rejected later.
     pub fn read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         let Some(leader) = member.paxos.leader() else {
             let rejection = if member.is_running() { member.not_leader() } else { Rejection::NotReady };
@@ -192,7 +196,7 @@ impl Reads {
 
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, member: &Member, applied: Index) -> Option<Vec<Read>> {
-        let confirmed = self.at_leader.confirmed.pop_front_if(|(it, _)| it.index() <= applied);
+        let confirmed = self.at_leader.confirmed.pop_front_if(|(read_index, _)| read_index.index() <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
         let reads = reads.or_else(|| self.at_follower.take_ready(applied))?;
         assert!(!member.is_between_epochs(), "epoch_not_over: the next epoch may have chosen more");
@@ -201,7 +205,7 @@ impl Reads {
     }
 
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
-    pub(super) fn wants_confirm(&self, member: &Member) -> bool {
+    pub(super) fn wants_confirming_heartbeat(&self, member: &Member) -> bool {
         // Reads that arrive during a heartbeat share the next one.
         let has_recovered = member.paxos.has_recovered();
         let has_waiting_reads = !self.at_leader.unsent.is_empty() && self.at_leader.sent.is_empty();
@@ -217,14 +221,18 @@ impl Reads {
         while let Some(confirmed) = self.at_leader.sent.front().and_then(|sent| confirm(sent.number, sent.index))
             && let Some(sent) = self.at_leader.sent.pop_front()
         {
-            let SentReads { since, at, reads, .. } = sent;
+            let SentReads { since, at: sent_at, reads, .. } = sent;
             let index = confirmed.index();
-            assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
+            assert!(
+                reads.last().is_none_or(|read| read.at <= sent_at),
+                "after_arrival: the heartbeat follows the read"
+            );
             if member.options.is_slow(context.now.since(since)) {
                 let requests = reads.len() as u32;
-                let queue = at.since(since);
-                let consensus = context.now.since(at);
-                let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
+                let queue = sent_at.since(since);
+                let consensus = context.now.since(sent_at);
+                let first =
+                    reads.first().map(|read| (read.caller.clone(), read.payload.to_vec())).unwrap_or_default().into();
                 context.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
             self.at_leader.confirmed.push_back((confirmed, reads));
@@ -232,7 +240,8 @@ impl Reads {
         self.index_requests.confirm(context, clock.read(context.now), member.log().prefix(), confirm);
     }
 
-    /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
+    /// Called when heartbeat `number` is sent. Its acknowledgements will confirm all waiting reads, and renew the
+    /// lease.
     pub(super) fn confirm_by_heartbeat(
         &mut self,
         context: &mut StepContext,

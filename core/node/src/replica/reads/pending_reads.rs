@@ -1,13 +1,13 @@
-//! Pending reads: a queue of reads that wait for an answer from peers before they can be evaluated.
+//! Pending reads: a queue of reads that wait for a response from peers before they can be evaluated.
 //!
 //! ```text
-//!   arrived --(request sent)--> in flight --(answer gives an index)--> answered --(index applied)--> out
+//!   arrived --(request sent)--> in flight --(response gives an index)--> confirmed --(index applied)--> out
 //! ```
 //!
-//! In this file, a *request* is this node's question to its peers, never a client's read. At most one request is in
+//! In this file, a *request* is this node's query to its peers, never a client's read. At most one request is in
 //! flight. It serves all reads that arrived before it was sent. Later reads wait for the next request, because they may
-//! have to see writes that happened after the peers answered (H14). Each request has a number that is unique within
-//! this incarnation, and a value of type `Q` that the queue's owner chooses. The owner uses both to match an answer to
+//! have to see writes that happened after the peers responded (H14). Each request has a number that is unique within
+//! this incarnation, and a value of type `Q` that the queue's owner chooses. The owner uses both to match a response to
 //! its request.
 
 use super::request::Read;
@@ -22,7 +22,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 pub(crate) struct PendingReads<Q> {
     arrived: Vec<Read>,
     in_flight: Option<InFlight<Q>>,
-    answered: VecDeque<ConfirmedReads>,
+    confirmed: VecDeque<ConfirmedReads>,
     /// The number given to the last request in this incarnation.
     counter: u64,
 }
@@ -37,7 +37,7 @@ pub(crate) struct InFlight<Q> {
     reads: Vec<Read>,
 }
 
-/// Reads whose request has been answered. They wait until `index` is applied.
+/// Reads whose request has had its response. They wait until `index` is applied.
 #[derive(Clone, Debug)]
 struct ConfirmedReads {
     index: Index,
@@ -48,7 +48,7 @@ struct ConfirmedReads {
 
 impl<Q> Default for PendingReads<Q> {
     fn default() -> Self {
-        Self { arrived: Vec::new(), in_flight: None, answered: VecDeque::new(), counter: 0 }
+        Self { arrived: Vec::new(), in_flight: None, confirmed: VecDeque::new(), counter: 0 }
     }
 }
 
@@ -56,12 +56,12 @@ impl<Q> PendingReads<Q> {
     /// How many reads are in progress.
     pub(super) fn len(&self) -> usize {
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
-        self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
+        self.arrived.len() + in_flight + self.confirmed.iter().map(|confirmed| confirmed.reads.len()).sum::<usize>()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Read> {
         let in_flight = self.in_flight.iter().flat_map(|in_flight| &in_flight.reads);
-        self.answered.iter().flat_map(|answered| &answered.reads).chain(in_flight).chain(&self.arrived)
+        self.confirmed.iter().flat_map(|confirmed| &confirmed.reads).chain(in_flight).chain(&self.arrived)
     }
 
     /// Adds a read. The next request to peers will cover it.
@@ -74,7 +74,7 @@ impl<Q> PendingReads<Q> {
         !self.arrived.is_empty() && self.in_flight.is_none()
     }
 
-    /// Whether any read still lacks an answer.
+    /// Whether any read still waits for a response.
     pub(super) fn has_outstanding(&self) -> bool {
         !self.arrived.is_empty() || self.in_flight.is_some()
     }
@@ -96,13 +96,13 @@ impl<Q> PendingReads<Q> {
         self.in_flight.as_mut()
     }
 
-    /// Records the answer to the current request: its reads must see everything up to `index`.
+    /// Records the response to the current request: its reads must see everything up to `index`.
     pub(super) fn record_response(&mut self, index: Index) {
         let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
-        self.answered.push_back(ConfirmedReads { index, since, reads });
+        self.confirmed.push_back(ConfirmedReads { index, since, reads });
     }
 
-    /// Ends the current request without an answer, and returns its reads.
+    /// Cancels the current request, and returns its reads.
     pub(super) fn cancel_request(&mut self) -> Vec<Read> {
         self.in_flight.take().map_or_else(Vec::new, |in_flight| in_flight.reads)
     }
@@ -112,14 +112,14 @@ impl<Q> PendingReads<Q> {
         self.counter = self.counter.max(number);
     }
 
-    /// Moves every read to the next request, because the answers received so far are no longer valid.
+    /// Moves every read to the next request, because the responses received so far are no longer valid.
     pub(super) fn request_again(&mut self) {
-        let answered = self.answered.drain(..).flat_map(|answered| answered.reads);
+        let confirmed = self.confirmed.drain(..).flat_map(|confirmed| confirmed.reads);
         let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
-        self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
+        self.arrived = confirmed.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
     }
 
-    /// Removes the reads that have no answer yet.
+    /// Removes the reads that have no response yet.
     pub(super) fn take_outstanding(&mut self) -> Vec<Read> {
         let mut taken = self.cancel_request();
         taken.append(&mut self.arrived);
@@ -133,8 +133,8 @@ impl<Q> PendingReads<Q> {
             .in_flight
             .take_if(|in_flight| in_flight.since < cutoff)
             .map_or_else(Vec::new, |in_flight| in_flight.reads);
-        // Requests are sent one at a time, so the oldest request is at the front of `answered`.
-        while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < cutoff) {
+        // Requests are sent one at a time, so the oldest request is at the front of `confirmed`.
+        while let Some(mut expired) = self.confirmed.pop_front_if(|confirmed| confirmed.since < cutoff) {
             taken.append(&mut expired.reads);
         }
         if cutoff == Time::NEVER {
@@ -143,21 +143,21 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// Removes and returns the reads of one answered request, once the index in its answer has been applied.
+    /// Removes and returns the reads of one completed request, once the index in its response has been applied.
     pub(super) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
-        if self.answered.is_empty() {
+        if self.confirmed.is_empty() {
             return None;
         }
-        let position = self.answered.iter().position(|answered| answered.index <= applied)?;
-        self.answered.remove(position).map(|answered| answered.reads)
+        let position = self.confirmed.iter().position(|confirmed| confirmed.index <= applied)?;
+        self.confirmed.remove(position).map(|confirmed| confirmed.reads)
     }
 
     /// Drops the reads of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads);
-        let answered = self.answered.iter_mut().map(|answered| &mut answered.reads);
-        for reads in in_flight.chain(answered).chain([&mut self.arrived]) {
+        let confirmed = self.confirmed.iter_mut().map(|confirmed| &mut confirmed.reads);
+        for reads in in_flight.chain(confirmed).chain([&mut self.arrived]) {
             reads.retain(|read| read.connection != connection);
         }
     }

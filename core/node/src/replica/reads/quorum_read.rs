@@ -1,26 +1,27 @@
 //! Quorum reads, which any replica can serve without involving a leader (Paxos quorum reads: Charapko, Ailijiang and
-//! Demirbas 2019). Clients ask for them with [`ReadMode::Participant`]. The messages are `HighWaterAsk` and
+//! Demirbas 2019). Clients request them with [`ReadMode::Participant`]. The messages are `HighWaterAsk` and
 //! `HighWater`.
 //!
-//! The replica that serves the read asks every member for its highest index (its high-water mark), and waits for
-//! answers from a phase 1 quorum. Then the replica waits until it has executed everything up to the highest reported
+//! The replica that serves the read queries every member for its highest index (its high-water mark), and waits for
+//! responses from a phase 1 quorum. Then the replica waits until it has executed everything up to the highest reported
 //! index, and evaluates the read once, on its own state.
 //!
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
-//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that phase 2 quorum, so some
-//! member of both had accepted the batch before being asked. That member never answers with an index below the batch's:
-//! - Acceptances survive crashes. An acceptance still counts if disk damage has left only its header. A member with an
-//!   incomplete log does not answer, nor does it count itself in its own reads.
-//! - A request (`HighWaterAsk`) serves only reads that arrived before it was first sent. Answers carry the request's
-//!   number and the asker's incarnation, so no answer to an earlier request is counted (H14). A request may be sent
-//!   several times; any copy may be answered.
-//! - An answer counts only if its sender is in the same epoch as the asker ([`crate::replica::membership`]).
+//! phase 2 quorum had durably accepted it. The phase 1 quorum that responds intersects that phase 2 quorum, so some
+//! member of both had accepted the batch before it was queried. That member never responds with an index below the
+//! batch's:
+//! - Acceptances survive crashes. An acceptance still counts if disk corruption has left only its header. A member with
+//!   an incomplete log does not respond, nor does it count itself in its own reads.
+//! - A request (`HighWaterAsk`) serves only reads that arrived before it was first sent. Responses carry the request's
+//!   number and the requester's incarnation, so no response to an earlier request is counted (H14). A request may be
+//!   sent several times, and a response to any copy is valid.
+//! - A response counts only if its sender is in the same epoch as the requester ([`crate::replica::membership`]).
 //!
 //! So everything that a quorum read must see is executed before the read is evaluated. Only chosen batches are
-//! executed, so quorum reads agree with each other and with reads at the leader. An answer is only an upper bound, so a
-//! member may answer before its disk has synced. If an answer includes an acceptance that is then lost in a crash, the
-//! read only waits longer.
+//! executed, so quorum reads agree with each other and with reads at the leader. A response is only an upper bound, so
+//! a member may respond before its disk has synced. If a response includes an acceptance that is then lost in a crash,
+//! the read only waits longer.
 //!
 //! # Why every read makes progress
 //! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later
@@ -31,7 +32,7 @@
 use super::{
     Reads,
     pending_reads::{InFlight, PendingReads},
-    read_index::reads_late_before,
+    read_index::read_timeout_cutoff,
     request::{Read, is_read_queue_full, reject_read},
 };
 use crate::{
@@ -45,11 +46,11 @@ use crate::{
 /// Quorum reads in progress at this replica.
 pub(crate) type QuorumReads = PendingReads<Responses>;
 
-/// The answers received so far for the current request.
+/// The responses received so far for the current request.
 #[derive(Clone, Debug)]
 pub(crate) struct Responses {
-    /// Members that have answered.
-    answered: NodeSet,
+    /// Members that have responded.
+    responders: NodeSet,
     /// The highest index that any of those members reported.
     high: Index,
 }
@@ -63,7 +64,7 @@ pub(crate) struct HighWaterReply {
 }
 
 impl Reads {
-    /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
+    /// Accepts a quorum read ([`ReadMode::Participant`]). It is served or rejected later.
     pub fn participant_read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         if !member.options.participant_read {
             return reject_read(context, &read, Rejection::NotServed { mode: ReadMode::Participant });
@@ -83,15 +84,15 @@ impl Reads {
         self.quorum_reads.wants_request() && member.may_vote()
     }
 
-    /// Asks all members for their highest index, in one request for all reads that have arrived.
+    /// Queries all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
-        let answers = match own_high_water(member) {
-            Some(high) => Responses { answered: NodeSet::only(member.id), high },
-            None => Responses { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
+        let responses = match own_high_water(member) {
+            Some(high) => Responses { responders: NodeSet::only(member.id), high },
+            None => Responses { responders: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
-        let covers_earlier_epochs = answers.high.next() >= member.paxos.epoch_start();
+        let covers_earlier_epochs = responses.high.next() >= member.paxos.epoch_start();
         assert!(covers_earlier_epochs, "after_earlier_epochs: a read sees all entries of earlier epochs");
-        let number = self.quorum_reads.send_request(answers, context.now);
+        let number = self.quorum_reads.send_request(responses, context.now);
         context.send(
             member.others(),
             PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
@@ -99,7 +100,7 @@ impl Reads {
         self.confirm_quorum_read(context, member);
     }
 
-    /// Counts an answer. Returns whether it belongs to the request in flight.
+    /// Counts a response. Returns whether it belongs to the request in flight.
     fn raise_high_water(
         &mut self,
         member: &Member,
@@ -116,27 +117,27 @@ impl Reads {
         else {
             return false;
         };
-        let answers = &mut in_flight.request;
-        answers.answered.insert(from);
-        answers.high = answers.high.max(reply.high);
+        let responses = &mut in_flight.request;
+        responses.responders.insert(from);
+        responses.high = responses.high.max(reply.high);
         true
     }
 
     fn confirm_quorum_read(&mut self, context: &mut StepContext, member: &Member) {
-        let Some(&InFlight { request: Responses { answered, high }, .. }) = self.quorum_reads.in_flight() else {
+        let Some(&InFlight { request: Responses { responders, high }, .. }) = self.quorum_reads.in_flight() else {
             return;
         };
-        if member.quorums().has_phase1_quorum(answered) {
+        if member.quorums().has_phase1_quorum(responders) {
             context.emit_event(NodeEvent::QuorumReadConfirmed { high, commit_index: member.commit_index() });
             self.quorum_reads.record_response(high);
         }
     }
 
-    /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
+    /// Retries the request to members that have not responded, and falls back to leader reads after a timeout.
     pub(crate) fn retry_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
-        self.give_up_quorum_reads(context, member, reads_late_before(member, context.now));
+        self.give_up_quorum_reads(context, member, read_timeout_cutoff(member, context.now));
         if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
-            let silent = member.others().difference(request.answered);
+            let silent = member.others().difference(request.responders);
             context.send(
                 silent,
                 PeerMessage::HighWaterAsk { nonce: (member.incarnation, *number), prefix: member.log().prefix() },
@@ -164,7 +165,7 @@ impl Replica {
             return context.ignore(Ignored::Unsolicited);
         }
         self.election.observe_view(reply.view);
-        // A leader has proposals of its own at the indexes that it would fetch.
+        // A leader does not fetch, because it has proposals of its own at those indexes.
         if !self.member.paxos.is_leader() {
             self.member.paxos.record_chosen(reply.commit_index);
             self.catch_up.fetch_if_missing(context, &self.member, from);

@@ -1,20 +1,20 @@
-//! Read index at a follower: the follower serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
-//! `ReadIndex`).
+//! Read index at a follower: the follower serves linearizable reads by requesting an index from the leader
+//! (`ReadIndexAsk`, `ReadIndex`).
 //!
-//! Unless it redirects them, and always for local clients ([`crate::ConnectionId::is_local`]), a follower also accepts
-//! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
-//! the log up to that index, and evaluates the reads on its own state. So a client that can reach only one member
-//! is served, and the leader sends an index instead of an evaluated answer.
+//! A follower also accepts reads that are meant for the leader, unless it is configured to redirect them. It always
+//! accepts those of local clients ([`crate::ConnectionId::is_local`]). The follower asks the leader which index these
+//! reads must see, executes the log up to that index, and evaluates the reads on its own state. So a client that can
+//! reach only one member is served, and the leader sends an index instead of the result of the read.
 //!
 //! # Why this is linearizable
-//! The leader treats the request like a read of its own ([`super`]). It picks an index, and answers once a phase
-//! 2 quorum has acknowledged a heartbeat that started after the request arrived, or at once while it holds a
-//! lease. So that index covers every write that was acknowledged, or seen by any read, before the request arrived. All
-//! reads that wait for the answer arrived before the request was sent:
+//! The leader treats the request like a read of its own ([`super`]). It picks an index, and responds once a phase 2
+//! quorum has acknowledged a heartbeat that started after the request arrived, or at once while it holds a lease. So
+//! that index covers every write that was acknowledged, or seen by any read, before the request arrived. All reads that
+//! wait for the response arrived before the request was sent:
 //! - reads that arrive while a request is in progress wait for the next one (H14);
-//! - an answer identifies its request and the asking incarnation, so an answer to an earlier request or to an earlier
-//!   incarnation is ignored. A request may be sent several times; any copy may be answered, because all of them left
-//!   after the reads had arrived.
+//! - a response identifies its request and the requester's incarnation, so a response to an earlier request or to an
+//!   earlier incarnation is ignored. A request may be sent several times; a response to any copy is valid, because all
+//!   copies were sent after the reads had arrived.
 //!
 //! So the follower has executed everything that such a read must see before it evaluates the read. The follower
 //! executes only chosen batches, no matter which node leads by then. So the index stays valid even if the follower
@@ -22,18 +22,18 @@
 //!
 //! # Without a heartbeat
 //! The request carries the follower's promise. If that is the leader's view, and the two members are a phase 2 quorum,
-//! the leader answers at once. That halves the latency in a cluster of three. A heartbeat would prove no more: each of
-//! the two had promised no higher view at some moment after the reads arrived, and every phase 1 quorum contains one of
+//! the leader responds at once. That halves the latency in a cluster of three. A heartbeat would prove no more: each of
+//! the two had promised no higher view at some time after the reads arrived, and every phase 1 quorum contains one of
 //! them. So no later leader existed when the reads arrived. This is a fact about the past, so it holds however late or
-//! often the request arrives. A crash does not matter either: a promise counts for a candidate only once it is durable.
-//! The request confirms no other reads, because the leader does not know when it was sent.
+//! often the request arrives. A crash does not matter either, because a promise counts for a candidate only once it is
+//! durable. The request confirms no other reads, because the leader does not know when it was sent.
 //!
 //! # Why it is live
-//! A leader that steps down tells every waiting follower. A node that is asked but does not lead says so at once. A
-//! request is repeated until it is answered. After an election timeout, or when this replica learns of another view,
-//! the request's reads are refused with a referral to the leader; a read can always be refused safely. Reads that have
-//! their index are refused too if that index is not applied within an election timeout: with delegates, the index may
-//! belong to a proposal that is never chosen.
+//! A leader that steps down tells every waiting follower. A node that gets a request but does not lead says so at once.
+//! A request is repeated until its response arrives. After an election timeout, or when this replica learns of another
+//! view, the request's reads are rejected with a referral to the leader; it is always safe to reject a read. Reads that
+//! have their index are rejected too if that index is not applied within an election timeout, because with delegates
+//! the index may belong to a proposal that is never chosen.
 //!
 //! # What it costs
 //! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
@@ -42,7 +42,7 @@
 
 use super::{
     Reads,
-    confirmation::{Confirmed, NotedIndex, confirm_leader_read, confirm_lease_read, record_read_index},
+    confirmation::{Confirmed, RecordedIndex, confirm_leader_read, confirm_lease_read, record_read_index},
     pending_reads::InFlight,
     request::{Read, is_read_queue_full, reject_read},
 };
@@ -66,7 +66,7 @@ struct FollowerRequest {
     nonce: (Incarnation, u64),
     /// The heartbeat that will confirm the request, and the read index assigned to it; `None` until that heartbeat
     /// starts.
-    confirmation: Option<(u64, NotedIndex)>,
+    confirmation: Option<(u64, RecordedIndex)>,
 }
 
 impl ReadIndexRequests {
@@ -97,23 +97,23 @@ impl ReadIndexRequests {
     }
 
     /// Assigns a heartbeat that is starting, and its read index, to every request that has no heartbeat yet.
-    pub(super) fn heartbeat_sent(&mut self, number: u64, index: NotedIndex) {
+    pub(super) fn heartbeat_sent(&mut self, number: u64, index: RecordedIndex) {
         for request in self.follower_requests.values_mut() {
             request.confirmation.get_or_insert((number, index));
         }
     }
 
-    /// Answers the requests whose heartbeat a phase 2 quorum has acknowledged.
+    /// Responds to the requests whose heartbeat a phase 2 quorum has acknowledged.
     pub(super) fn confirm(
         &mut self,
         context: &mut StepContext,
         time: Time,
         prefix: Prefix,
-        confirm: impl Fn(u64, NotedIndex) -> Option<Confirmed>,
+        confirm: impl Fn(u64, RecordedIndex) -> Option<Confirmed>,
     ) {
         self.follower_requests.retain(|node, request| {
             let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
-            confirmed.inspect(|it| respond(context, *node, request.nonce, *it, time, prefix)).is_none()
+            confirmed.inspect(|read_index| respond(context, *node, request.nonce, *read_index, time, prefix)).is_none()
         });
     }
 }
@@ -132,7 +132,7 @@ fn respond(
 }
 
 impl Reads {
-    /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
+    /// Rejects the reads that have no index yet, because the node to which the request was sent no longer leads.
     pub(crate) fn reject_outstanding(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
         self.at_follower
             .take_outstanding()
@@ -140,8 +140,8 @@ impl Reads {
             .for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
     }
 
-    /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
-    /// serve such reads.
+    /// Accepts, on a follower, a read that is meant for the leader. Returns the read if this replica does not serve
+    /// such reads.
     pub(super) fn read_at_follower(&mut self, context: &mut StepContext, member: &Member, read: Read) -> Option<Read> {
         if !member.forwards_for(read.connection) || member.forwards_to().is_none() {
             return Some(read);
@@ -158,7 +158,7 @@ impl Reads {
         self.at_follower.wants_request() && !member.is_between_epochs()
     }
 
-    /// Asks the leader for one read index for all reads that have arrived.
+    /// Requests one read index from the leader for all reads that have arrived.
     pub(crate) fn request_read_index(&mut self, context: &mut StepContext, member: &Member) {
         if !self.at_follower.has_outstanding() {
             return;
@@ -199,15 +199,15 @@ impl Reads {
         }
     }
 
-    /// Retries an unanswered request, and refuses reads that have timed out.
+    /// Retries an outstanding request, and rejects reads that have timed out.
     pub(crate) fn retry_read_index(&mut self, context: &mut StepContext, member: &Member) {
-        self.give_up_read_index(context, member, reads_late_before(member, context.now));
+        self.give_up_read_index(context, member, read_timeout_cutoff(member, context.now));
         if let Some(InFlight { number, request: leader, .. }) = self.at_follower.in_flight() {
             context.send_to(*leader, read_index_request(member, *number));
         }
     }
 
-    /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
+    /// Rejects the reads that have waited since before `time`. [`Time::NEVER`] rejects all.
     pub(crate) fn give_up_read_index(&mut self, context: &mut StepContext, member: &Member, time: Time) {
         let late = self.at_follower.take_older_than(time);
         let leader = member.other_leader();
@@ -249,7 +249,8 @@ impl Reads {
     }
 }
 
-/// A learner acknowledges nothing, because it may have the member id of a voter.
+/// Builds a `ReadIndexAsk`. A learner reports no promise, because it may have the member id of a voter, and the leader
+/// would count the promise as that voter's.
 fn read_index_request(member: &Member, number: u64) -> PeerMessage {
     let promised = if member.votes() { member.promised() } else { View::ZERO };
     PeerMessage::ReadIndexAsk { nonce: (member.sender_incarnation(), number), promised, prefix: member.log().prefix() }
@@ -258,6 +259,6 @@ fn read_index_request(member: &Member, number: u64) -> PeerMessage {
 /// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
 /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
 /// a long time.
-pub(super) fn reads_late_before(member: &Member, now: Time) -> Time {
+pub(super) fn read_timeout_cutoff(member: &Member, now: Time) -> Time {
     if member.is_between_epochs() { Time::NEVER } else { now - member.timeout() }
 }

@@ -1,4 +1,4 @@
-//! A client's read request, and what all kinds of read do when they cannot serve it.
+//! A client's read request, and the helpers with which all kinds of read reject one.
 
 use crate::{
     caller::{Caller, fair::Tenant},
@@ -26,8 +26,8 @@ pub struct Read {
 pub enum Purpose {
     /// A query, with the client's number for it.
     Query(u64),
-    /// A command that a follower would refuse. The follower's state may be stale, so it checks the command again when
-    /// it could answer a linearizable read. The payload is that of the command.
+    /// A command that a follower would reject. The follower's state may be stale, so it checks the command again at the
+    /// point where it could serve a linearizable read. The payload is that of the command.
     Recheck(RequestKey),
 }
 
@@ -49,9 +49,8 @@ pub(super) fn reject_read(context: &mut StepContext, read: &Read, rejection: Rej
     context.out.push(Output::Reply { connection: read.connection, response });
 }
 
-/// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
-/// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
-/// `reads_max`.
+/// Whether a queue that holds `waiting` reads has no capacity for `read`. The longer the query of `read`, the lower the
+/// limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default `reads_max`.
 pub(super) fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
     waiting >= (member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
 }

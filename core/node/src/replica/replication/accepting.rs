@@ -1,4 +1,5 @@
-//! Whether a member has room for a proposal, and what it does with one that it cannot accept.
+//! The acceptor's side of phase 2: whether a member has capacity for a proposal, and what it does with one that it
+//! cannot accept.
 
 use crate::{
     batch::Batch,
@@ -31,8 +32,8 @@ impl Replica {
             return context.ignore(Ignored::Impostor);
         }
         if self.admit_proposal(context, from, commit, index) {
-            self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
-            self.store(context, view, index, batch, coordinator);
+            self.election.detect_lost_acceptance(context, &self.member, &self.withheld, from, view, index);
+            self.store_proposal(context, view, index, batch, coordinator);
             self.learn_commit_index(context, commit);
         }
     }
@@ -50,12 +51,12 @@ impl Replica {
         if !self.admit_proposal(context, from, commit, index) {
             return;
         }
-        self.election.detect_unheard_acceptance(context, &self.member, &self.withheld, from, view, index);
+        self.election.detect_lost_acceptance(context, &self.member, &self.withheld, from, view, index);
         match self.member.log().find(index, digest) {
-            Some(batch) => self.store(context, view, index, batch.clone(), from),
+            Some(batch) => self.store_proposal(context, view, index, batch.clone(), from),
             None => {
-                // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
-                // tells the sender how far this node's disk has progressed.
+                // The response is queued behind the earlier acceptances, which wait for the disk. So it also tells the
+                // sender how far this node's disk has progressed.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
                 self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message }));
             }
@@ -63,7 +64,8 @@ impl Replica {
         self.learn_commit_index(context, commit);
     }
 
-    /// Whether a proposal in the view of `commit`, sent by `from`, may be accepted now.
+    /// Admits or declines a proposal that `from` has sent in the view of `commit`. Returns true if it may be accepted
+    /// now, in which case this member has joined that view.
     #[inline]
     pub(super) fn admit_proposal(
         &mut self,
@@ -89,15 +91,15 @@ impl Replica {
         true
     }
 
-    /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
+    /// Handles a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
     fn decline_proposal(&mut self, context: &mut StepContext, from: NodeId, commit: LeaderCommit, index: Index) {
         let view = commit.view();
         if view < self.member.promised() {
             return context.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
-        if let Err(why) = self.member.paxos.check_view(view) {
-            return context.ignore(why);
+        if let Err(reason) = self.member.paxos.check_view(view) {
+            return context.ignore(reason);
         }
         let gap = self.catch_up.gap_max(&self.member);
         let is_too_far_behind =
@@ -134,7 +136,7 @@ impl Replica {
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
-    pub(super) fn store(
+    pub(super) fn store_proposal(
         &mut self,
         context: &mut StepContext,
         view: View,
@@ -153,9 +155,9 @@ impl Replica {
             // commit. The same holds if this replica is the peer's delegate.
             Err(_) => return context.ignore(Ignored::OldView),
         };
-        // Even a repeated proposal may bring back a spilled batch.
+        // Try to commit even if the proposal is a repeat, because it may have put a spilled batch back into memory.
         self.commit_if_covered(context, index);
-        self.retire_proposals(context.now);
+        self.remove_committed_proposals(context.now);
         self.member.paxos.finish_repair(context);
         self.withheld.push(context.journal, acceptance.map(|acceptance| Effect::Accepted { acceptance, coordinator }));
     }

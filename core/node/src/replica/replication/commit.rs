@@ -1,5 +1,5 @@
-//! The news that batches are chosen (`Chosen`, and the commit index in the leader's messages). [`crate::paxos`] decides
-//! what that commits, and the rest is [fetched](crate::replica::catch_up).
+//! Handles the messages that announce chosen batches (`Chosen`, and the commit index in the leader's messages).
+//! [`crate::paxos`] decides which batches that commits, and the missing ones are [fetched](crate::replica::catch_up).
 
 use crate::{
     ids::{Index, NodeId},
@@ -19,12 +19,12 @@ impl Replica {
             Ok(()) => self.observe_view(context, from, view),
             // A chosen batch stays chosen in every later view.
             Err(Ignored::OldView) => {}
-            Err(why) => return context.ignore(why),
+            Err(reason) => return context.ignore(reason),
         }
         if let Some(flight) = self.replication.proposals.get_mut(index)
             && flight.tally.close(chosen)
         {
-            flight.measure(context.now, &mut self.replication.latency, &self.member.options);
+            flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.log().at(index).committed || index <= self.member.log().base() {
             return context.ignore(Ignored::Duplicate);
@@ -62,14 +62,15 @@ impl Replica {
 
     /// Does the work that was waiting for the commit index to advance.
     pub(crate) fn after_commit(&mut self, context: &mut StepContext) {
-        self.retire_proposals(context.now);
+        self.remove_committed_proposals(context.now);
         self.propose_recovered_range(context);
         self.member.paxos.finish_repair(context);
     }
 
+    /// Forgets the proposals up to the commit index. At a leader, their commit also advances the log clock.
     #[inline]
-    pub(super) fn retire_proposals(&mut self, now: Time) {
-        if let Some(proposed_at) = self.replication.proposals.retire(self.member.commit_index())
+    pub(super) fn remove_committed_proposals(&mut self, now: Time) {
+        if let Some(proposed_at) = self.replication.proposals.remove_committed(self.member.commit_index())
             && let Some(leader) = self.member.paxos.leader_mut()
         {
             leader.clock.committed(now, proposed_at);

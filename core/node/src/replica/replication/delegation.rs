@@ -1,19 +1,19 @@
-//! Delegation: another replica runs phase 2 for the leader (`Delegate`). This module also chooses which peers are asked
-//! first to accept a batch.
+//! Delegation: another replica runs phase 2 for the leader (`Delegate`). This module also chooses which peers get a
+//! batch first.
 //!
 //! The leader proposes one batch for each (view, index). Running phase 2 means sending the batch to the acceptors and
-//! counting their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
-//! follower that forwarded the requests. With a delegate, the batch leaves the leader only once, so the leader's
+//! counting their votes. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
+//! follower that forwarded the requests. With a delegate, the leader sends the batch only once, so the leader's
 //! outgoing traffic does not grow with the cluster. The replica that runs phase 2 is the *coordinator*.
-//! [`Paxos::delegate`](crate::paxos::Paxos::delegate) says why that is safe.
+//! [`Paxos::delegate`](crate::paxos::Paxos::delegate) explains why that is safe.
 //!
 //! # Why it is live
 //! The leader keeps a proposal in its window until the proposal is chosen. A delegate that takes too long is suspected
 //! for a while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed
 //! delegate only delays a proposal, and leaves no gap in the log.
 //!
-//! In thrifty mode only a quorum is asked first, namely the reachable members with the lowest latency
-//! ([`super::latency`]). From the first retry on, every member is asked. A member that was left out learns from the
+//! In thrifty mode a proposal first goes to only one quorum, namely the reachable members with the lowest latency
+//! ([`super::latency`]). From the first retry on, it goes to every member. A member that was left out learns from the
 //! commit index that it lacks an entry, and fetches that entry.
 
 use super::{Replication, latency::SUSPECTED, proposals::Flight};
@@ -38,9 +38,10 @@ use crate::{
 };
 
 /// A member that has been silent for this many heartbeat intervals counts as unhealthy. The leader leaves unhealthy
-/// members out when it chooses a delegate, or the acceptors to ask first.
+/// members out when it chooses a delegate, or the first acceptors of a proposal.
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
+/// A proposal for which this member runs phase 2 as the leader's delegate.
 #[derive(Clone, Debug)]
 pub(super) struct Delegation {
     pub(super) flight: Flight,
@@ -75,7 +76,8 @@ impl Replication {
         next.unwrap_or(member.id)
     }
 
-    /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
+    /// If the late proposal at `index` is with a delegate, gives it to another delegate or to the leader. Returns the
+    /// new coordinator.
     pub(super) fn reassign(
         &mut self,
         context: &mut StepContext,
@@ -84,15 +86,15 @@ impl Replication {
         batch: &Batch,
     ) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
-        let late = flight.coordinator;
+        let late_delegate = flight.coordinator;
         let tried = flight.late_delegates.with(flight.coordinator);
-        self.latency.batch_took(flight.sent, context.now, &member.options);
-        self.latency.suspect(late, context.now, &member.options);
+        self.latency.record_batch_latency(flight.sent, context.now, &member.options);
+        self.latency.suspect(late_delegate, context.now, &member.options);
         flight.late_delegates = tried;
         flight.sent = context.now;
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
         let next = if batch.is_large() { member.id } else { self.replacement_coordinator(member, context.now, tried) };
-        context.emit_event(NodeEvent::Reassigned { index, from: late, to: next });
+        context.emit_event(NodeEvent::Reassigned { index, from: late_delegate, to: next });
         self.proposals.get_mut(index)?.coordinator = next;
         Some(next)
     }
@@ -127,7 +129,7 @@ impl Replication {
         ranked.into_iter().take(count).map(|(lag, _, node)| (lag, node))
     }
 
-    /// Schedules a check for the moment at which a proposal sent now becomes overdue.
+    /// Schedules a check for the time at which a proposal sent now becomes overdue.
     pub(super) fn arm_overdue_timer(&mut self, member: &Member, now: Time) {
         let due = now + self.latency.retry_timeout(&member.options);
         self.overdue_at = Time::earlier(self.overdue_at, Some(due));
@@ -143,7 +145,7 @@ impl Replication {
         now: Time,
         holders: NodeSet,
     ) -> Option<NodeSet> {
-        // While the configuration changes, all members are asked, so that they enter the next epoch together.
+        // While the configuration changes, all members get each proposal, so that they enter the next epoch together.
         let is_thrifty = member.options.thrifty
             && member.paxos.epoch_boundary().is_none()
             && !is_overloaded_by_forwards(member, requests, now);
@@ -179,12 +181,13 @@ impl Replication {
         // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
         // committed here, the leader can learn that without this delegate's help.
         let finished = member.paxos.commit_index_of(member.promised()).max(member.commit_index());
-        self.delegations.retain(|index, running| {
-            *index > finished && member.log().find(*index, running.flight.tally.proposal().digest).is_some()
+        self.delegations.retain(|index, delegation| {
+            *index > finished && member.log().find(*index, delegation.flight.tally.proposal().digest).is_some()
         });
         let now = context.now;
         let retry_timeout = self.latency.retry_timeout(&member.options);
-        let late = self.delegations.values_mut().filter(|running| running.flight.is_late(member, now, retry_timeout));
+        let late =
+            self.delegations.values_mut().filter(|delegation| delegation.flight.is_late(member, now, retry_timeout));
         for Delegation { flight, commit_index } in late.take(member.options.limits.resend_proposals) {
             flight.retransmit(context, member, &mut self.latency, *commit_index);
         }
@@ -197,13 +200,13 @@ impl Replica {
         self.retry_proposals(context);
         self.replication.retry_delegations(context, &self.member);
         let Replication { delegations, proposals, .. } = &self.replication;
-        let flights = delegations.values().map(|running| &running.flight).chain(proposals.unchosen());
+        let flights = delegations.values().map(|delegation| &delegation.flight).chain(proposals.unchosen());
         let send_times = flights.filter(|flight| flight.can_widen(self.member.id)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
         let retry_timeout = self.replication.latency.retry_timeout(&self.member.options);
         self.replication.overdue_at =
-            send_times.map(|sent| sent + retry_timeout).filter(|due| *due > context.now).min();
+            send_times.map(|sent_at| sent_at + retry_timeout).filter(|due| *due > context.now).min();
     }
 
     pub(crate) fn delegation_received(
@@ -224,13 +227,15 @@ impl Replica {
             return;
         }
         let me = self.member.id;
-        let running = &self.replication.delegations;
-        if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
+        let delegations = &self.replication.delegations;
+        if delegations.len() as u64 >= WINDOW_MAX && !delegations.contains_key(&index) {
             return context.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
-        let earlier =
-            running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
+        let earlier = delegations
+            .get(&index)
+            .map(|delegation| &delegation.flight.tally)
+            .filter(|tally| tally.proposal() == proposal);
         let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(delegated));
         let holders = tally.accepted().with(me).with(from);
         let targets = self.replication.initial_acceptors(&self.member, &self.requests, context.now, holders);
@@ -242,7 +247,7 @@ impl Replica {
         let acceptors = targets.unwrap_or(self.member.others().difference(holders));
         context
             .send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
-        self.store(context, view, index, batch, me);
+        self.store_proposal(context, view, index, batch, me);
         self.learn_commit_index(context, commit);
     }
 
@@ -252,12 +257,12 @@ impl Replica {
         if view != self.member.promised() {
             return context.ignore(Ignored::OldView);
         }
-        let flight = self.replication.delegations.get_mut(&index).map(|running| &mut running.flight);
+        let flight = self.replication.delegations.get_mut(&index).map(|delegation| &mut delegation.flight);
         let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
             return context.ignore(Ignored::NotProposed);
         };
         let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
-        flight.measure(context.now, &mut self.replication.latency, &self.member.options);
+        flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         self.replication.delegations.remove(&index);
         let recipients =
             if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };
@@ -266,8 +271,8 @@ impl Replica {
     }
 }
 
-/// Whether a member is likely to answer. A leader judges by the member's acknowledgements; a delegate judges only
-/// by whether it has a verified connection to the member.
+/// Whether a member is likely to respond. A leader uses the member's acknowledgements to decide that. A delegate only
+/// checks whether it has a verified connection to the member.
 pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
     let is_responsive = match member.paxos.role() {
         Role::Leader(leader) => acked_recently(member, leader, now, node),
@@ -278,7 +283,7 @@ pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
 
 pub(crate) fn acked_recently(member: &Member, leader: &Leader, now: Time, node: NodeId) -> bool {
     let timeout = member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
-    let is_recent = |at: Time| now.since(at) < timeout;
+    let is_recent = |time: Time| now.since(time) < timeout;
     is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.heard_at))
 }
 

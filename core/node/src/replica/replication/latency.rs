@@ -4,22 +4,22 @@
 //! all voters alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
 //! slow member that is left out is still measured, and is used again once it has recovered.
 //!
-//! - *Round trip*: the [longest recent](RecentMax) one counts. For an unanswered heartbeat, the time since it was sent
-//!   counts as the round trip, so a silent member is known to be slow.
+//! - *Round trip*: the [longest recent](RecentMax) one counts. For an unacknowledged heartbeat, the time since it was
+//!   sent counts as the round trip, so a silent member is known to be slow.
 //! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
 //!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
 //!   such as a pause of the leader, favours none of them.
-//! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that answered a request late
-//!   is ranked last for a while. After that, its answer to its next batch shows whether it is still slow.
-//! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
+//! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that responded late to a
+//!   request is ranked last for a while. After that, its response to its next batch shows whether it is still slow.
+//! - *Retry timeout*: how long a batch may take before it is sent to other members. It is twice the recent latency of
 //!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
 //!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently
 //!   consider every batch late.
 //!
 //! # Why it is safe
 //! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It only decides which
-//! members are asked first. Every member's acceptance counts the same, and a late batch is eventually sent to all
-//! members. The state is volatile, is dropped when the view ends, and has one entry for each member.
+//! members get a proposal first. Every member's acceptance counts the same, and a late batch is eventually sent to all
+//! members. The state is volatile, is dropped when the view changes, and has one entry for each member.
 
 use crate::{
     ids::{NodeId, NodeSet},
@@ -46,7 +46,7 @@ pub(crate) struct PeerLatency {
 
 #[derive(Clone, Debug, Default)]
 struct PeerStats {
-    /// The number of the earliest heartbeat that is still unanswered, and when it was sent.
+    /// The number of the earliest heartbeat that is still unacknowledged, and when it was sent.
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<RecentMax>,
@@ -63,8 +63,8 @@ impl PeerLatency {
         }
     }
 
-    /// Records that `node` acknowledged heartbeat `number`. If an earlier heartbeat is still unanswered, no round trip
-    /// is measured, because only the sending time of the earliest unanswered heartbeat is kept.
+    /// Records that `node` acknowledged heartbeat `number`. If an earlier heartbeat is still unacknowledged, no round
+    /// trip is measured, because only the sending time of the earliest unacknowledged heartbeat is kept.
     pub(crate) fn heartbeat_acked(&mut self, node: NodeId, number: u64, now: Time, options: &Options) {
         let Some(member) = self.members.get_mut(&node) else { return };
         if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= number)
@@ -81,7 +81,9 @@ impl PeerLatency {
         if now < member.suspected_until {
             return SUSPECTED;
         }
-        let Some(fastest) = self.members.values().filter_map(|it| Some(it.round_trip?.get())).min() else { return 0 };
+        let Some(fastest) = self.members.values().filter_map(|stats| Some(stats.round_trip?.get())).min() else {
+            return 0;
+        };
         let unacked_for = member.unacked.map_or(Nanos::ZERO, |(_, sent_at)| now.since(sent_at));
         let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
         let round_trip = member.round_trip.unwrap_or_default().get().max(unacked_for).0.saturating_add(noise);
@@ -90,7 +92,7 @@ impl PeerLatency {
 
     // ---- Suspicion.
 
-    /// Suspects `node`, because it has not answered a request in time.
+    /// Suspects `node`, because it has not responded to a request in time.
     pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
         self.members.entry(node).or_default().suspected_until =
             now + options.election_timeout.times(SUSPICION_TIMEOUTS);
@@ -98,15 +100,16 @@ impl PeerLatency {
 
     // ---- Retry timeout.
 
-    /// Records that a batch which was `sent` then is chosen now, or is still not chosen.
-    pub(super) fn batch_took(&mut self, sent: Time, now: Time, options: &Options) {
-        self.batch_latency.get_or_insert_default().record(now, options.election_timeout, now.since(sent));
+    /// Records the latency of a batch that was sent at `sent_at`. The batch is either chosen now, or late and still not
+    /// chosen.
+    pub(super) fn record_batch_latency(&mut self, sent_at: Time, now: Time, options: &Options) {
+        self.batch_latency.get_or_insert_default().record(now, options.election_timeout, now.since(sent_at));
     }
 
-    /// How long a batch may take before other members are asked.
+    /// How long a batch may take before it is sent to other members.
     pub(super) fn retry_timeout(&self, options: &Options) -> Nanos {
         let timeout_max = retry_interval(options);
-        self.batch_latency.map_or(timeout_max, |it| it.get().times(2).clamp(options.heartbeat, timeout_max))
+        self.batch_latency.map_or(timeout_max, |latency| latency.get().times(2).clamp(options.heartbeat, timeout_max))
     }
 }
 
@@ -121,7 +124,7 @@ mod tests {
         Time::ZERO + Nanos::millis(millis)
     }
 
-    /// Sends heartbeats every 200 ms, starting with heartbeat `first`. N1 answers after 20 ms, N2 after `n2_millis`.
+    /// Sends heartbeats every 200 ms, starting with heartbeat `first`. N1 responds after 20 ms, N2 after `n2_millis`.
     fn run_heartbeats(latency: &mut PeerLatency, first: u64, heartbeats: u64, n2_millis: u64) {
         for number in first..first + heartbeats {
             let others = [N1, N2].into_iter().collect();
@@ -158,7 +161,7 @@ mod tests {
         assert_eq!(lags(&latency, 660), [1, 1]);
         latency.heartbeat_acked(N1, 3, at(661), &Options::default());
         assert_eq!(lags(&latency, 750), [1, 2]);
-        // The answer to a later heartbeat ends the wait, but does not measure a round trip.
+        // The acknowledgement of a later heartbeat ends the wait, but does not measure a round trip.
         latency.heartbeat_acked(N2, 4, at(800), &Options::default());
         assert_eq!(lags(&latency, 2000), [1, 0]);
     }
@@ -169,7 +172,7 @@ mod tests {
         let options = Options::default();
         assert_eq!(latency.retry_timeout(&options), Nanos::millis(100));
         for (sent, took, timeout) in [(0, 3, 50), (10, 40, 80), (600, 3, 80), (1200, 3, 50), (1300, 70, 100)] {
-            latency.batch_took(at(sent), at(sent + took), &options);
+            latency.record_batch_latency(at(sent), at(sent + took), &options);
             assert_eq!(latency.retry_timeout(&options), Nanos::millis(timeout));
         }
     }

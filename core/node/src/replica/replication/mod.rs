@@ -1,25 +1,25 @@
 //! Phase 2: storing a batch at a phase 2 quorum (`Accept`, `Accepted`).
 //!
-//! [`Replication`] owns the proposals in flight, and decides who is asked and when again. The handlers ask
-//! [`crate::paxos`] to propose, to accept, to count and to commit. A batch is retransmitted to members that have not
-//! answered. A repeated `Accept` is answered again but not stored again.
+//! [`Replication`] owns the proposals in flight, and decides who gets each one and when it is retransmitted. The
+//! handlers call [`crate::paxos`] to propose, to accept, to count and to commit. A batch is retransmitted to members
+//! that have not responded. A repeated `Accept` is acknowledged again but not stored again.
 //!
-//! A late proposal may be lost or only slow, and copies of slow ones would congest the link. So a retransmission takes
-//! few proposals, and the others wait until those are chosen. If the log then stops exactly at the first one that was
-//! left out, the rest are lost too, and the next retransmission takes twice as many. So a whole window that a broken
-//! link has lost returns in a few round trips.
+//! A late proposal may be lost or only slow, and copies of slow ones would congest the link. So each retransmission
+//! covers only a few proposals, and the others wait until those are chosen. If the log then stops exactly at the first
+//! proposal that was left out, the rest are lost too, and the next retransmission covers twice as many. So a whole
+//! window that a broken link has lost is resent in a few round trips.
 //!
 //! # Large batches
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
 //! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
 //! accepts it, exactly as if the batch itself had been sent: the digest identifies the batch everywhere in this
-//! protocol. Any other member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of
-//! the batch, so the batch is sent again only if it was lost.
+//! protocol. Any other member responds with `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier
+//! copies of the batch, so the batch is sent again only if it was lost.
 //!
 //! # Slow followers
 //! The leader skips a follower that is behind the quorum and has a full [`SendWindow`]. Such a follower gets only one
-//! retransmission per heartbeat interval, and the follower's answer opens the send window again. So the leader's queue
-//! for this follower stays short, and the follower can vote soon if its vote is needed. The follower fetches the
+//! retransmission per heartbeat interval, and the follower's response opens the send window again. So the leader's
+//! queue for this follower stays short, and the follower can vote soon if its vote is needed. The follower fetches the
 //! batches that were chosen without it.
 //!
 //! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
@@ -60,17 +60,18 @@ const UNFOLLOWED_BATCHES_MAX: u64 = 16;
 pub(crate) struct Replication {
     proposals: Proposals,
     inflights: BTreeMap<NodeId, Inflights>,
-    /// The batches chosen in this turn that no proposal has announced. Empty without `explicit_commit`.
+    /// The batches chosen in this loop iteration that no proposal has announced. Empty without `explicit_commit`.
     unannounced: Vec<(Index, Digest)>,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     delegation_count: u64,
     /// The proposals that this member runs for the leader, at most `WINDOW_MAX`.
     delegations: BTreeMap<Index, Delegation>,
-    /// A delegate sends no heartbeats, so it knows only which peers were late.
+    /// The measured latencies of the peers. A delegate sends no heartbeats, so it knows only which peers were late.
     pub(super) latency: PeerLatency,
     /// When a proposal that went only to a delegate or to one quorum is late.
     overdue_at: Option<Time>,
-    /// The first late proposal for which the last retransmission had no room, and how many proposals that one had.
+    /// The first late proposal that the last retransmission left out, and how many proposals that retransmission
+    /// covered.
     left_out: Option<(Index, usize)>,
 }
 
@@ -100,7 +101,7 @@ impl Replication {
         self.inflights.values().try_for_each(|inflights| inflights.send_window.audit())
     }
 
-    /// Records that `peer` has answered the proposal at `index`, so no earlier batch is still in flight to `peer`.
+    /// Records that `peer` has responded to the proposal at `index`, so no earlier batch is still in flight to `peer`.
     #[inline]
     fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
         if let Some(inflights) = self.inflights.get_mut(&peer) {
@@ -112,8 +113,8 @@ impl Replication {
         !self.unannounced.is_empty()
     }
 
-    /// Returns two subsets of `acceptors`. Members of the first have room for the batch in their send window, and the
-    /// batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
+    /// Returns two subsets of `acceptors`. Members of the first have capacity for the batch in their send window, and
+    /// the batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
     /// retransmission per heartbeat interval.
     #[inline]
     fn reserve_inflight(
@@ -126,7 +127,8 @@ impl Replication {
         batch: &Batch,
     ) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = member.options;
-        // A follower that has merely missed the sync which the quorum caught is not behind.
+        // Allow three times the base commit latency, so that a follower does not count as behind merely because the
+        // batch reached it just after one of its syncs began.
         let lag_min = requests.backlog.send_window().base().times(3);
         let commit_index = member.commit_index();
         let ack_of = |peer| member.paxos.leader()?.acks.get(&peer);
@@ -155,7 +157,7 @@ impl Replication {
         (with_batch, with_digest)
     }
 
-    /// The oldest late proposals, as many as one retransmission takes.
+    /// Selects the oldest late proposals, as many as one retransmission may cover.
     fn select_late(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
         let now = context.now;
         let timeout = self.latency.retry_timeout(&member.options);
@@ -174,7 +176,7 @@ impl Replication {
         selected
     }
 
-    /// Handles the answer of a member that lacks the batch of a proposal.
+    /// Handles the response of a member that lacks the batch of a proposal.
     pub(super) fn missing_received(
         &mut self,
         context: &mut StepContext,
@@ -186,10 +188,11 @@ impl Replication {
     ) {
         let (flight, commit_index) = if member.leads(view) {
             self.acknowledge(context.now, from, index);
-            let needs_vote = |it: &&mut Flight| !it.tally.is_chosen() && !it.tally.accepted().contains(from);
+            let needs_vote =
+                |flight: &&mut Flight| !flight.tally.is_chosen() && !flight.tally.accepted().contains(from);
             (self.proposals.get_mut(index).filter(needs_vote), member.paxos.advertised_commit_index())
-        } else if let Some(running) = self.delegations.get_mut(&index).filter(|_| view == member.promised()) {
-            (Some(&mut running.flight), running.commit_index)
+        } else if let Some(delegation) = self.delegations.get_mut(&index).filter(|_| view == member.promised()) {
+            (Some(&mut delegation.flight), delegation.commit_index)
         } else {
             return context.ignore(Ignored::NotProposed);
         };
@@ -203,8 +206,9 @@ impl Replication {
         context.ignore(Ignored::Duplicate);
     }
 
-    /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
-    /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
+    /// Tells the other members which batches were chosen in this loop iteration. A chosen batch stays chosen in every
+    /// later view, so the message is safe however late or often it arrives. If it is lost, the next heartbeat carries
+    /// the commit index.
     pub(super) fn announce_chosen(&mut self, context: &mut StepContext, member: &Member) {
         let others = member.others().union(member.links.learner_ids());
         for (index, digest) in self.unannounced.drain(..) {
@@ -233,10 +237,12 @@ impl Replica {
         let Proposal { view, index, .. } = tally.proposal();
         let mut targets = None;
         if coordinator == me {
-            // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
+            // Always include the origin. If it had to fetch the batch, it might get a snapshot instead, and then could
+            // not reply to its client.
             let origin = member.others().intersection(origin.into_iter().collect());
-            targets =
-                replication.initial_acceptors(member, requests, now, NodeSet::only(me)).map(|it| it.union(origin));
+            targets = replication
+                .initial_acceptors(member, requests, now, NodeSet::only(me))
+                .map(|initial| initial.union(origin));
             let acceptors = targets.unwrap_or(member.others());
             let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
@@ -257,7 +263,7 @@ impl Replica {
             replication.arm_overdue_timer(member, now);
         }
         replication.proposals.push(Flight::new(tally, now, coordinator, targets));
-        self.store(context, view, index, batch, coordinator);
+        self.store_proposal(context, view, index, batch, coordinator);
     }
 
     pub(super) fn accepted_received(&mut self, context: &mut StepContext, vote: Vote) {
@@ -271,7 +277,7 @@ impl Replica {
         };
         let Some(chosen) = self.member.paxos.count(context, &mut flight.tally, vote) else { return };
         if self.member.options.selects_members_by_latency() {
-            flight.measure(context.now, &mut self.replication.latency, &self.member.options);
+            flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.options.explicit_commit {
             self.replication.unannounced.push((proposal.index, proposal.digest));
@@ -280,7 +286,7 @@ impl Replica {
     }
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
-    /// itself goes to every member that has not answered.
+    /// itself goes to every member that has not responded.
     fn retry_proposals(&mut self, context: &mut StepContext) {
         for Proposal { view, index, .. } in self.replication.select_late(context, &self.member) {
             let batch = self.member.log().accepted_batch(index).clone();
@@ -294,7 +300,7 @@ impl Replica {
             }
             if let Some(coordinator) = reassigned {
                 // From now on the leader's own acceptance is counted by the new coordinator.
-                self.store(context, view, index, batch, coordinator);
+                self.store_proposal(context, view, index, batch, coordinator);
             }
         }
     }

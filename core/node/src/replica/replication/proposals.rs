@@ -1,4 +1,4 @@
-//! Proposals in flight: who was asked and when. The leader and a delegate keep the same record of each.
+//! Proposals in flight: to whom each was sent, and when. The leader and a delegate keep the same kind of record.
 
 use super::latency::PeerLatency;
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
-/// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
-/// heartbeats must not wait longer than that for the entries.
+/// The retry interval doubles up to this many times, but not beyond an election timeout, because a follower that
+/// receives heartbeats must not wait longer than that for the entries.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// The content of an `Accept` message.
@@ -51,14 +51,14 @@ pub(crate) struct Flight {
     pub(super) coordinator: NodeId,
     /// The delegates that did not finish phase 2 for this proposal in time.
     pub(super) late_delegates: NodeSet,
-    /// The members that were asked first, in thrifty mode; `None` if all were.
+    /// The members that got the proposal first, in thrifty mode; `None` if all did.
     targets: Option<NodeSet>,
     proposed_at: Time,
     /// When the proposal was last sent.
     pub(super) sent: Time,
     /// How many times this member has retransmitted the proposal.
     resent: u32,
-    /// The members that have asked for another copy of a large batch, each with the value of `resent` at that time.
+    /// The members that have requested another copy of a large batch, each with the value of `resent` at that time.
     copies: Vec<(NodeId, u32)>,
 }
 
@@ -78,18 +78,19 @@ impl Flight {
     }
 
     /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
-    pub(super) fn measure(&self, now: Time, latency: &mut PeerLatency, options: &Options) {
+    pub(super) fn record_latency(&self, now: Time, latency: &mut PeerLatency, options: &Options) {
         if self.is_first_try() {
-            latency.batch_took(self.sent, now, options);
+            latency.record_batch_latency(self.sent, now, options);
         }
     }
 
-    /// Whether there are members left to ask: so far the proposal went only to a delegate, or to one quorum.
+    /// Whether there are members that have not been sent the proposal, because so far it went only to a delegate or to
+    /// one quorum.
     pub(super) fn can_widen(&self, me: NodeId) -> bool {
         self.resent == 0 && (self.targets.is_some() || self.coordinator != me)
     }
 
-    /// Whether it is time to send the proposal again. `retry_timeout` applies if there are members left to ask.
+    /// Whether it is time to send the proposal again. `retry_timeout` applies if [`Flight::can_widen`] is true.
     pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Nanos) -> bool {
         let interval = member.retry_interval();
         let backoff = interval.times(1 << self.resent.min(BACKOFF_DOUBLINGS_MAX));
@@ -97,8 +98,9 @@ impl Flight {
         now.since(self.sent) >= if self.can_widen(member.id) { retry_timeout } else { backoff }
     }
 
-    /// Whether to send the batch to `peer`, which answered the `attempt`-th retransmission with `Missing`. A copy that
-    /// was sent after that retransmission may still arrive.
+    /// Decides whether to send the batch to `peer`, which responded to the `attempt`-th retransmission with `Missing`,
+    /// and records the copy. No new copy is sent if one was sent after that retransmission, because that copy may still
+    /// arrive.
     pub(super) fn grant_copy(&mut self, peer: NodeId, attempt: u32) -> bool {
         if self.copies.iter().any(|(to, resent)| *to == peer && attempt <= *resent) {
             return false;
@@ -108,7 +110,7 @@ impl Flight {
         true
     }
 
-    /// Sends the proposal to every member that has not accepted it, and suspects those that were asked first.
+    /// Sends the proposal to every member that has not accepted it, and suspects those of them that got it first.
     pub(super) fn retransmit(
         &mut self,
         context: &mut StepContext,
@@ -121,11 +123,11 @@ impl Flight {
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
             context.emit_event(NodeEvent::Widened { index });
-            latency.batch_took(self.sent, context.now, &member.options);
+            latency.record_batch_latency(self.sent, context.now, &member.options);
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
         }
         self.sent = context.now;
-        self.resent = self.resent + 1;
+        self.resent += 1;
         context.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
         context.send(member.others().difference(accepted), accept.retransmission(self.resent));
@@ -143,7 +145,7 @@ impl Proposals {
 
     /// Removes everything up to the commit index. If that includes the commit index, returns when it was proposed.
     #[inline]
-    pub(super) fn retire(&mut self, commit_index: Index) -> Option<Time> {
+    pub(super) fn remove_committed(&mut self, commit_index: Index) -> Option<Time> {
         let mut proposed_at = None;
         while let Some(flight) = self.0.pop_front_if(|flight| flight.index() <= commit_index) {
             proposed_at = (flight.index() == commit_index).then_some(flight.proposed_at);

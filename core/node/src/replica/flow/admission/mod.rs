@@ -2,17 +2,17 @@
 //! forwards them.
 //!
 //! - *Flow control.* A [send window](crate::flow_control::send_window) limits the bytes in flight. Under overload
-//!   commands wait here, where they can still be refused, and not in the log, on links and on disks, where they delay
+//!   commands wait here, where they can still be rejected, and not in the log, on links and on disks, where they delay
 //!   all other work.
-//! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
-//!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused
-//!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
+//! - *Admission by delay.* A command is rejected if its expected wait exceeds half the time until its deadline, or
+//!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is rejected
+//!   too, so that its client gets the rejection in time, and no capacity goes to clients that have timed out.
 //! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the send window.
 //!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
 //!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
 //!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
 //! - *Fair shares.* [Tenants](crate::caller::fair) take turns, both in the urgent queue and in the ordinary queue. So
-//!   the expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused
+//!   the expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is rejected
 //!   while the commands of others are admitted. While several users write, the send window is kept small, so that
 //!   little of one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP
 //!   addresses, because one application often has many addresses.
@@ -20,8 +20,8 @@
 //!   tenant in the fair queue. At most one costly batch is in flight at a time.
 //!
 //! # Why it is safe
-//! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
-//! other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
+//! A rejected command has never left this queue, so this attempt is never executed. The client knows whether it has
+//! made other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
 
 use super::waiter::{Waiter, origin_of, report_rejection};
 use crate::{
@@ -50,8 +50,8 @@ const SEND_WINDOW_MAX: u64 = 8 << 20;
 /// The send window's target delay is a quarter of the election timeout, but at most this long. The delay is bounded
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_DELAY_MAX: Nanos = Nanos::millis(125);
-/// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit
-/// takes longer than two even without a queue, the unit is that time.
+/// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit takes
+/// longer than two election timeouts even without a queue, the unit is that commit latency instead.
 const DELAY_MAX: u64 = 4;
 /// A command bypasses a congested queue only if the average queued command is at least this many times its size, and
 /// fewer than [`BYPASS_MAX`] urgent commands are waiting.
@@ -61,7 +61,7 @@ const BYPASS_MAX: usize = 16;
 /// A batch is *costly* once its estimated execution time reaches this value. No further command is added to it.
 const COSTLY_BATCH_TIME: Nanos = Nanos::millis(10);
 /// In the fair queue, this much execution time costs a tenant as much as one byte.
-const BYTE_TIME: Nanos = Nanos::nanos(16);
+const BYTE_TIME: Nanos = Nanos(16);
 
 /// Estimates how long the payload of a write takes to execute. The estimate is zero for a write that touches few keys.
 pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Nanos;
@@ -106,13 +106,14 @@ impl Queued {
         self.request.waiter.connection().filter(|_| !matches!(self.request.command, Command::Close { .. }))
     }
 
+    /// Whether the command has waited for more than three quarters of its timeout.
     #[inline]
     fn is_expired(&self, now: Time) -> bool {
         now.since(self.arrived).0 > self.request.deadline.since(self.arrived).0 / 4 * 3
     }
 }
 
-/// The room that is left in a batch.
+/// The capacity that is left in a batch.
 pub(crate) struct BatchCapacity {
     commands: usize,
     bytes: usize,
@@ -125,7 +126,7 @@ impl BatchCapacity {
         Self { commands, bytes, origin: None }
     }
 
-    /// Reserves room for a request, and returns whether it fits. The first request of a batch always fits.
+    /// Reserves capacity for a request, and returns whether it fits. The first request of a batch always fits.
     #[inline]
     fn reserve(&mut self, options: &Options, request: &Request) -> bool {
         let origin = origin_of(options, request.waiter);
@@ -142,7 +143,8 @@ impl BatchCapacity {
 #[derive(Clone, Debug, Default)]
 struct RequestNumbers {
     table: HashTable<(RequestKey, u64)>,
-    /// Clients choose the keys, so they must not know the hashes. The seed collects readings of this node's clock.
+    /// The seed of the hash function. Clients choose the keys, so they must not be able to predict the hashes. The seed
+    /// is derived from readings of this node's clock.
     seed: u64,
 }
 
@@ -158,7 +160,7 @@ impl RequestNumbers {
 
     #[inline]
     fn get(&self, key: RequestKey) -> Option<u64> {
-        self.table.find(Self::hash(self.seed, key), |it| it.0 == key).map(|it| it.1)
+        self.table.find(Self::hash(self.seed, key), |entry| entry.0 == key).map(|entry| entry.1)
     }
 
     #[inline]
@@ -167,12 +169,12 @@ impl RequestNumbers {
             self.seed = Self::hash(self.seed, RequestKey::Tag(now.0));
         }
         let hash = |key| Self::hash(self.seed, key);
-        self.table.entry(hash(key), |it| it.0 == key, |it| hash(it.0)).insert((key, number));
+        self.table.entry(hash(key), |entry| entry.0 == key, |entry| hash(entry.0)).insert((key, number));
     }
 
     #[inline]
     fn remove(&mut self, key: RequestKey) {
-        if let Ok(entry) = self.table.find_entry(Self::hash(self.seed, key), |it| it.0 == key) {
+        if let Ok(entry) = self.table.find_entry(Self::hash(self.seed, key), |entry| entry.0 == key) {
             entry.remove();
         }
     }
@@ -194,8 +196,8 @@ pub(crate) struct Backlog {
     writes: RequestNumbers,
     /// The pending session requests, such as registrations and keep-alives, of this node's clients. When a request is
     /// slow, its client asks whether the request is still pending, and abandons the attempt if the node says no.
-    /// Without this set, each retry of a registration would open another session, and a slow keep-alive would never be
-    /// answered.
+    /// Without this set, each retry of a registration would open another session, and a slow keep-alive would never get
+    /// its reply.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
@@ -277,13 +279,13 @@ impl Backlog {
 
     /// Whether a write is queued here, or has left the queue and is not finished yet.
     #[inline]
-    pub(super) fn has(&self, write: RequestKey) -> bool {
+    pub(super) fn has_write(&self, write: RequestKey) -> bool {
         self.writes.get(write).is_some()
     }
 
     /// Whether a write or session request of this client is queued here, or has left the queue and is not finished.
     pub(crate) fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
-        self.has(request) || self.session_requests.contains(&(connection, request))
+        self.has_write(request) || self.session_requests.contains(&(connection, request))
     }
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
@@ -299,7 +301,7 @@ impl Backlog {
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
     }
 
-    /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
+    /// Queues a request, or rejects it. `other_commands` is the number of commands outside this queue that also count
     /// against [`Options::queue_max`].
     #[inline]
     pub(super) fn admit(
@@ -364,7 +366,7 @@ impl Backlog {
             && self.urgent.len() < BYPASS_MAX
     }
 
-    /// How long the client should wait before it retries this request; `None` if the queue has room for it now.
+    /// How long the client should wait before it retries this request; `None` if the queue can admit it now.
     #[inline]
     fn retry_after_if_overloaded(
         &self,
@@ -388,8 +390,8 @@ impl Backlog {
         (is_full || delay > request_delay_max).then(|| Nanos(delay.0 / 2).min(options.election_timeout))
     }
 
-    /// Whether the queue has room for another command of `tenant`. Urgent and ordinary commands are counted separately,
-    /// so that neither kind can crowd out the other.
+    /// Whether the queue has capacity for another command of `tenant`. Urgent and ordinary commands are counted
+    /// separately, so that neither kind can crowd out the other.
     #[inline]
     fn has_capacity(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
         let queue_max = options.queue_max;
@@ -422,7 +424,7 @@ impl Backlog {
         (self.send_window.capacity() / 2).max(SEND_WINDOW_MIN)
     }
 
-    /// Whether the send window has room for the next ordinary command.
+    /// Whether the next ordinary command fits into the send window.
     #[inline]
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let fits = |size| self.send_window.fits(now, size as u64);
@@ -445,19 +447,19 @@ impl Backlog {
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
     }
 
-    /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. The commands
-    /// are recorded as in flight under `number`, the *send number*, which is unrelated to queue numbers. At a leader,
-    /// the send number is the index of their batch. At a follower, it is the number of their `Forward` message.
+    /// Passes urgent commands to `take`, as far as `capacity` and the limit on urgent bytes in flight permit. The
+    /// commands are recorded as in flight under `number`, the *send number*, which is unrelated to queue numbers. At a
+    /// leader, the send number is the index of their batch. At a follower, it is the number of their `Forward` message.
     pub(super) fn take_urgent(
         &mut self,
         options: &Options,
         number: u64,
-        room: &mut BatchCapacity,
+        capacity: &mut BatchCapacity,
         mut take: impl FnMut(Queued),
     ) {
         let before = self.urgent_bytes_in_flight;
         while self.may_send_urgent()
-            && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
+            && let Some(queued) = self.urgent.pop_front_if(|queued| capacity.reserve(options, &queued.request))
         {
             self.urgent_bytes_in_flight += queued.request.size() as u64;
             self.release_quota(&queued);
@@ -469,14 +471,14 @@ impl Backlog {
         }
     }
 
-    /// Passes ordinary commands to `take`, as far as `room` and the send window permit. They are recorded as in flight
-    /// under the send number `number`. Returns their total size in bytes.
+    /// Passes ordinary commands to `take`, as far as `capacity` and the send window permit. They are recorded as in
+    /// flight under the send number `number`. Returns their total size in bytes.
     pub(super) fn take_ordinary(
         &mut self,
         context: &mut StepContext,
         options: &Options,
         number: u64,
-        room: &mut BatchCapacity,
+        capacity: &mut BatchCapacity,
         execution_time: ExecutionTime,
         mut take: impl FnMut(Queued),
     ) -> u64 {
@@ -490,7 +492,7 @@ impl Backlog {
         while self.costly_send.is_none() {
             self.expire_front(context);
             let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
-            let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
+            let next = self.ordinary.pop_front_if(|queued| fits(queued) && capacity.reserve(options, &queued.request));
             let Some(queued) = next else { break };
             bytes += queued.request.size();
             if let Command::Request { payload, .. } = &queued.request.command
@@ -525,7 +527,7 @@ impl Backlog {
         }
     }
 
-    /// Forgets a command that has left the queue, once its client is answered or has disconnected.
+    /// Forgets a command that has left the queue, once its client has its reply or has disconnected.
     #[inline]
     pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
@@ -537,7 +539,7 @@ impl Backlog {
 
     // ---- Removal.
 
-    /// Refuses the expired commands at the front of the ordinary queue.
+    /// Rejects the expired commands at the front of the ordinary queue.
     #[inline]
     pub(super) fn expire_front(&mut self, context: &mut StepContext) {
         let before = self.ordinary.len();
@@ -550,7 +552,7 @@ impl Backlog {
         }
     }
 
-    /// Refuses all expired commands, including those that are queued behind a command that has not expired.
+    /// Rejects all expired commands, including those that are queued behind a command that has not expired.
     pub(crate) fn expire(&mut self, context: &mut StepContext) {
         let now = context.now;
         let retry_after = self.send_window.target();
@@ -562,17 +564,18 @@ impl Backlog {
         self.remove(|queued| queued.request.waiter.connection() == Some(connection), |_| ());
     }
 
-    /// Like [`Backlog::forget`], but a session is still closed. Its client does not wait for the result.
+    /// Like [`Backlog::forget`], but keeps the commands that close a session, because a client does not wait for their
+    /// result.
     pub(super) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
         self.remove(|queued| queued.waiting_connection() == Some(connection), |_| ());
     }
 
-    /// Refuses all commands, because this node does not lead or forward any more.
+    /// Rejects all commands, because this node does not lead or forward any more.
     pub(crate) fn reject_all(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
         self.redirect(context, leader, |_| true);
     }
 
-    /// Rejects the commands that `is_selected`, and names the leader to their clients.
+    /// Rejects the commands for which `is_selected` returns true, and tells their clients who the leader is.
     pub(super) fn redirect(
         &mut self,
         context: &mut StepContext,
@@ -589,11 +592,12 @@ impl Backlog {
         self.last_checked < self.last_number
     }
 
-    /// Refuses the commands that have arrived since the last call, and fail `check`.
+    /// Rejects the commands that have arrived since the last call and fail `check`.
     pub(crate) fn check_new(&mut self, context: &mut StepContext, check: impl Fn(&Request) -> Result<(), Rejection>) {
         let checked = core::mem::replace(&mut self.last_checked, self.last_number);
-        let new = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
-        let rejections: BTreeMap<_, _> = new.filter_map(|it| Some((it.number, check(&it.request).err()?))).collect();
+        let unchecked = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
+        let rejections: BTreeMap<_, _> =
+            unchecked.filter_map(|queued| Some((queued.number, check(&queued.request).err()?))).collect();
         self.remove(
             |queued| rejections.contains_key(&queued.number),
             |queued| reject(context, queued.request.waiter, rejections[&queued.number].clone()),
@@ -654,7 +658,7 @@ impl Backlog {
             }
         }
         // A follower may hold two attempts of one write, and forgets the write when the first attempt is finished.
-        let pending_writes = writes.iter().filter(|write| self.has(**write)).count();
+        let pending_writes = writes.iter().filter(|write| self.has_write(**write)).count();
         audit::compare("pending writes", self.writes.table.len(), pending_writes)?;
         audit::require(self.session_requests.is_subset(&session_requests), "a finished request is still pending")?;
         self.send_window.audit()
@@ -677,14 +681,14 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
     queue.fronts().map(|first| first.arrived).min()
 }
 
-/// Refuses a command because this node is overloaded.
+/// Rejects a command because this node is overloaded.
 #[cold]
 pub(super) fn shed(context: &mut StepContext, waiter: Waiter, retry_after: Nanos) {
     reject(context, waiter, Rejection::Overloaded { retry_after });
     context.emit_event(NodeEvent::Shed);
 }
 
-/// Sends a refusal to the command's client, or to the follower that forwarded the command.
+/// Sends a rejection to the command's client, or to the follower that forwarded the command.
 pub(super) fn reject(context: &mut StepContext, waiter: Waiter, rejection: Rejection) {
     match waiter {
         Waiter::Client { connection, request, .. } => {

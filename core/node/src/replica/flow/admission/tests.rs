@@ -65,12 +65,13 @@ impl Fixture {
         test
     }
 
-    /// Runs `act` at the time `millis`. Returns the `retry_after` of each command that is refused for overload.
-    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut StepContext, &Options)) -> Vec<Nanos> {
+    /// Runs `action` at the time `millis`. Returns the `retry_after` of each command that is rejected because of
+    /// overload.
+    fn run(&mut self, millis: u64, action: impl FnOnce(&mut Backlog, &mut StepContext, &Options)) -> Vec<Nanos> {
         let mut rng = ChaCha8Rng::seed_from_u64(0);
         let mut out = Vec::new();
         let mut context = StepContext { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
-        act(&mut self.backlog, &mut context, &self.options);
+        action(&mut self.backlog, &mut context, &self.options);
         let retry_after = |output| match output {
             Output::Reply {
                 response: ClientResponse::Rejected { rejection: Rejection::Overloaded { retry_after }, .. },
@@ -81,17 +82,17 @@ impl Fixture {
         out.into_iter().filter_map(retry_after).collect()
     }
 
-    /// Offers a request to the backlog. Returns its `retry_after` if it is refused, and `None` if it is queued.
+    /// Offers a request to the backlog. Returns its `retry_after` if it is rejected, and `None` if it is queued.
     fn admit(&mut self, millis: u64, request: Request) -> Option<Nanos> {
         self.run(millis, |backlog, context, options| backlog.admit(context, options, 0, request)).pop()
     }
 
     /// Takes one batch of ordinary commands. `number` identifies the batch. Returns how many commands it has.
     fn send(&mut self, millis: u64, number: u64) -> usize {
-        let mut room = BatchCapacity::new(usize::MAX, usize::MAX);
+        let mut capacity = BatchCapacity::new(usize::MAX, usize::MAX);
         let mut count = 0;
         self.run(millis, |backlog, context, options| {
-            backlog.take_ordinary(context, options, number, &mut room, &|_, _| Nanos::ZERO, |_| count += 1);
+            backlog.take_ordinary(context, options, number, &mut capacity, &|_, _| Nanos::ZERO, |_| count += 1);
         });
         count
     }
@@ -211,7 +212,7 @@ fn command_expires_after_three_quarters_of_its_timeout() {
     assert_eq!(test.run(300, |backlog, context, _| backlog.expire(context)), []);
     assert_eq!(test.run(301, |backlog, context, _| backlog.expire_front(context)), [Nanos::millis(125)]);
     assert_eq!(test.run(301, |backlog, context, _| backlog.expire(context)), [Nanos::millis(125)]);
-    assert_eq!([1, 2, 3].map(|sequence| test.backlog.has(key(sequence))), [false, true, false]);
+    assert_eq!([1, 2, 3].map(|sequence| test.backlog.has_write(key(sequence))), [false, true, false]);
     assert_eq!(test.backlog.bytes(), KIB);
 }
 
@@ -223,9 +224,9 @@ fn retry_keeps_the_queue_position_and_updates_the_deadline() {
     test.backlog.forget(ConnectionId(1));
     assert_eq!(test.send(1000, 1), 1);
     assert_eq!(test.backlog.replace_with_retry(key(1), &retry), None);
-    assert_eq!([1, 2].map(|sequence| test.backlog.has(key(sequence))), [true, false]);
+    assert_eq!([1, 2].map(|sequence| test.backlog.has_write(key(sequence))), [true, false]);
     test.backlog.finish(&retry.waiter);
-    assert!(!test.backlog.has(key(1)));
+    assert!(!test.backlog.has_write(key(1)));
 }
 
 #[test]
@@ -259,12 +260,15 @@ fn flood_of_writes_does_not_starve_another_user() {
 
 #[test]
 fn only_the_writes_of_a_second_user_shorten_the_send_window() {
-    let of = |user, request| Request { caller: Caller::ANONYMOUS.with_user(user).unwrap(), ..request };
+    let of_user = |user, request| Request { caller: Caller::ANONYMOUS.with_user(user).unwrap(), ..request };
     let next = || write(2, KIB);
-    for (second, is_short) in
-        [(of("ada", next()), false), (next(), false), (urgent(of("bob", next())), false), (of("bob", next()), true)]
-    {
-        let mut test = Fixture::new([of("ada", write(1, 32 * KIB)), second]);
+    for (second, is_short) in [
+        (of_user("ada", next()), false),
+        (next(), false),
+        (urgent(of_user("bob", next())), false),
+        (of_user("bob", next()), true),
+    ] {
+        let mut test = Fixture::new([of_user("ada", write(1, 32 * KIB)), second]);
         test.send(0, 1);
         test.backlog.acknowledge(at(1), 1);
         assert_eq!(test.backlog.send_window().capacity() < 1 << 20, is_short);

@@ -1,9 +1,9 @@
 //! The handshake of every link (`Hello`), and the bootstrap of the cluster.
 //!
-//! A disk (a data directory) is identified by its random nonce, not by the node id written on it. An emptied or
-//! replaced directory with a known id has forgotten its promises and must not vote (H12). So every link starts with
-//! `Hello`, and all other messages are ignored until the peer's disk and incarnation have been verified.
-//! [`super::copies`] tells a disk from its copies.
+//! In this module, a *disk* is a data directory. It is identified by its random nonce ([`DataDirectoryId`]), not by the
+//! node id written on it. An emptied or replaced directory with a known id has forgotten its promises and must not vote
+//! (H12). So every link starts with `Hello`, and all other messages are ignored until the peer's disk and incarnation
+//! have been verified. [`super::copies`] distinguishes a disk from its copies.
 //!
 //! # Bootstrapping
 //! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
@@ -12,7 +12,7 @@
 //! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
 //!    `Hello` from a member that is already complete is also enough. A complete member starts the protocol.
 //!
-//! A listed disk may be lost before it reports. An empty disk that calls under its id then counts in its place, if the
+//! A listed disk may be lost before it reports. An empty disk that connects under its id then counts instead, if the
 //! members that have reported form both quorums. The empty disk gets no vote.
 //!
 //! A bootstrapped disk never joins another cluster. Completeness need not be stored. Only a complete node makes a
@@ -30,8 +30,8 @@
 //! # Why a vote is never attributed to the wrong disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
 //!   configuration of its own epoch, and enters an epoch only with the configuration recorded in the log.
-//! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Answers without a
-//!   view carry their request's number. That number includes the epoch, so no late answer to the old disk matches a
+//! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Responses without a
+//!   view carry their request's number. That number includes the epoch, so no late response to the old disk matches a
 //!   request of the new disk ([`Replica::rebase_request_numbers`]).
 //! - *Each end* of a link decides by its own epoch which disks vote. If the epochs differ, the end that is behind
 //!   learns of a later view, and catches up before it votes again.
@@ -58,39 +58,42 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use table::Links;
 
+/// The reason to reject a peer's `Hello`, if there is one.
 pub(super) fn reason_to_reject(
     context: &StepContext,
     member: &Member,
     from: NodeId,
     hello: &Hello,
 ) -> Option<LinkRejection> {
-    // The journal has the level of a change as soon as this member accepts that change.
+    // The journal records the feature level of a configuration change as soon as this member accepts that change.
     let level_min = context.journal.feature_level().max(member.log().history().feature_level());
     let requirements = (level_min, member.paxos.epoch(), context.now - member.options.heartbeat);
-    member.links.link_rejection(from, hello, requirements).or_else(|| judge_sender(context, hello))
+    member.links.link_rejection(from, hello, requirements).or_else(|| check_sender_lineage(context, hello))
 }
 
-fn judge_sender(context: &StepContext, hello: &Hello) -> Option<LinkRejection> {
-    let seen = context.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
-    hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
+/// Checks the sender of `hello` against this member's sighting of it. Returns the reason if the sender is superseded or
+/// an old copy.
+fn check_sender_lineage(context: &StepContext, hello: &Hello) -> Option<LinkRejection> {
+    let sighting = context.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
+    hello.lineage.conflict(hello.incarnation, hello.recovered, sighting).map(Into::into)
 }
 
 impl Member {
-    /// Refusals and status reports are repeated. One that arrived before this time no longer holds.
-    pub(crate) fn repeated_since(&self, now: Time) -> Time {
+    /// Peers repeat their rejections and status reports. So one that arrived before the returned time is out of date.
+    pub(crate) fn report_cutoff(&self, now: Time) -> Time {
         now - self.timeout().max(self.retry_interval()).times(3)
     }
 
-    /// A member that currently refuses this one.
+    /// A member that currently rejects this member's `Hello`, and its reason.
     pub(crate) fn rejection(&self, now: Time) -> Option<(NodeId, LinkRejection)> {
-        let (by, why, at) = self.links.rejection?;
-        let is_admitted_since = self.links.status(by).is_some_and(|(_, reported_at)| reported_at > at);
-        (at >= self.repeated_since(now) && !is_admitted_since).then_some((by, why))
+        let (peer, reason, rejected_at) = self.links.rejection?;
+        let is_admitted_since = self.links.status(peer).is_some_and(|(_, reported_at)| reported_at > rejected_at);
+        (rejected_at >= self.report_cutoff(now) && !is_admitted_since).then_some((peer, reason))
     }
 }
 
 impl PeerEvidence {
-    /// Repeats `Hello` on links whose peer has not answered.
+    /// Repeats `Hello` on links whose peer has not responded.
     pub(crate) fn retry_hello(&mut self, context: &mut StepContext, member: &Member) {
         let silent = member.links.connected.difference(member.links.known());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
@@ -155,7 +158,7 @@ impl Replica {
         if !self.member.is_peer(peer) {
             return context.ignore(Ignored::NotAMember);
         }
-        // The peer may have restarted.
+        // The peer may have restarted, so forget what is known about the link.
         self.peer_evidence.link_reset(context, &self.member, peer);
         self.member.links.unlink(peer, context.now);
         self.member.paces.forget(peer);
@@ -175,20 +178,20 @@ impl Replica {
     }
 
     pub(crate) fn hello_received(&mut self, context: &mut StepContext, from: NodeId, hello: &Hello) {
-        if let Some(why) = reason_to_reject(context, &self.member, from, hello) {
-            if why == LinkRejection::Disk {
+        if let Some(reason) = reason_to_reject(context, &self.member, from, hello) {
+            if reason == LinkRejection::Disk {
                 self.member.links.emptied_members.insert(from);
                 self.complete_bootstrap(context, false);
             }
-            if matches!(why, LinkRejection::OldCopy | LinkRejection::Incarnation)
+            if matches!(reason, LinkRejection::OldCopy | LinkRejection::Incarnation)
                 && self.member.links.voter(from) == Some(hello.nonce)
             {
                 self.peer_evidence.rejected_copies.insert(from);
             }
-            context.emit_event(NodeEvent::LinkRejected { peer: from, why });
+            context.emit_event(NodeEvent::LinkRejected { peer: from, why: reason });
             let nonce = hello.nonce;
             let incarnation = hello.incarnation;
-            return context.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
+            return context.send_to(from, PeerMessage::Refused { nonce, incarnation, why: reason });
         }
         if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {
             // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
@@ -205,8 +208,8 @@ impl Replica {
         if self.detect_fork(context, from, Some(hello.nonce), hello.prefix) {
             return;
         }
-        if let Some(why) = self.peer_evidence.judge_self(context, &self.member, hello) {
-            return self.accused(context, hello, why);
+        if let Some(reason) = self.peer_evidence.check_own_lineage(context, &self.member, hello) {
+            return self.handle_conflicting_sighting(context, hello, reason);
         }
         self.peer_evidence.known_forks.remove(from);
         let is_learner = self.member.links.is_learner(from, hello);
@@ -230,15 +233,15 @@ impl Replica {
         if hello.answer {
             self.peer_evidence.send_hello(context, &self.member, NodeSet::only(from), false);
         }
-        // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
+        // The startup options must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
         if is_newly_bound && let Some(startup_options) = &self.member.options.startup_options {
             context.send_to(from, PeerMessage::Launched(startup_options.clone()));
         }
     }
 
-    /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
-    /// operators miss some advice.
+    /// Stores a peer's startup options. The protocol does not depend on them, so a lost message only means that
+    /// operators miss some hints.
     pub(crate) fn startup_options_received(
         &mut self,
         context: &mut StepContext,
@@ -251,8 +254,8 @@ impl Replica {
         self.member.links.peer_mut(from).startup_options = Some(startup_options);
     }
 
-    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all are connected,
-    /// or a bootstrapped member has sent the list (`received`).
+    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all members are
+    /// connected, or a bootstrapped member has sent the list (`received`).
     fn bootstrap(&mut self, context: &mut StepContext, received: Option<(ClusterId, Vec<DataDirectoryId>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
@@ -281,7 +284,8 @@ impl Replica {
         self.peer_evidence.send_hello(context, &self.member, self.member.links.connected, true);
     }
 
-    /// Step 2 of the bootstrap.
+    /// Step 2 of the bootstrap: starts the protocol once all members have persisted the list, or a peer is already
+    /// complete.
     fn complete_bootstrap(&mut self, context: &mut StepContext, peer_is_complete: bool) {
         if self.member.links.is_bootstrap_complete || !self.member.links.is_bootstrap_durable {
             return;
@@ -301,31 +305,32 @@ impl Replica {
     pub(crate) fn link_rejection_received(
         &mut self,
         context: &mut StepContext,
-        by: NodeId,
+        from: NodeId,
         nonce: DataDirectoryId,
         incarnation: Incarnation,
-        why: LinkRejection,
+        reason: LinkRejection,
     ) {
         if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
             return context.ignore(Ignored::OtherIncarnation);
         }
         // Operators act on a reported rejection. Only a learner expects one from an id that it does not know, because
         // its list of members may be outdated.
-        if self.member.votes() && !self.member.members().contains(by) && !self.member.links.is_known(by) {
+        if self.member.votes() && !self.member.members().contains(from) && !self.member.links.is_known(from) {
             return context.ignore(Ignored::NotAMember);
         }
-        let is_from_voter = self.member.is_accepted_voter(by);
-        let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|own| own.version < version);
-        match why {
+        let is_from_voter = self.member.is_accepted_voter(from);
+        let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|binary| binary.version < version);
+        match reason {
             LinkRejection::Clone if is_from_voter => self.retire(Quarantine::OldCopy),
             LinkRejection::Outdated(version) if is_from_voter && lacks_version(version) => {
                 self.stop_with_fault(Fault::Outdated { version })
             }
-            LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by }),
-            // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
+            LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by: from }),
+            // Any other rejection proves nothing, and is harmless, because the peer counts no vote of this process.
+            // This member keeps repeating its `Hello`.
             _ => {
-                self.member.links.rejection = Some((by, why, context.now));
-                context.emit_event(NodeEvent::LinkRejected { peer: by, why });
+                self.member.links.rejection = Some((from, reason, context.now));
+                context.emit_event(NodeEvent::LinkRejected { peer: from, why: reason });
             }
         }
     }

@@ -1,4 +1,5 @@
-//! What a replica knows about the disk at the other end of each link. [`super`] has the handshake that fills it in.
+//! What a replica knows about the disk (data directory) at the other end of each link. The handshake in [`super`] fills
+//! in this table.
 
 use crate::{
     configuration::{binary::BinaryInfo, capacity::Capacity, membership::Addresses},
@@ -19,7 +20,7 @@ const DISKS_REMEMBERED_MAX: usize = 4;
 pub(crate) struct Links {
     me: NodeId,
     pub(super) nonce: DataDirectoryId,
-    /// The highest [level](crate::configuration::feature_level) that this node supports.
+    /// The highest [feature level](crate::configuration::feature_level) that this node supports.
     pub(super) level: u32,
     pub(crate) program: Option<BinaryInfo>,
     /// The [version](crate::service::Service::version) of this node's state.
@@ -33,9 +34,9 @@ pub(crate) struct Links {
     pub(super) is_bootstrap_complete: bool,
     /// Members that have reported that the bootstrap is durable on their disk.
     pub(super) bootstrapped_members: NodeSet,
-    /// Members for which an empty disk has called in place of the listed one.
+    /// Members under whose id an empty disk has connected instead of the listed one.
     pub(super) emptied_members: NodeSet,
-    /// The latest refusal of this process by a peer.
+    /// The latest rejection of this process: by which peer, why, and when.
     pub(super) rejection: Option<(NodeId, LinkRejection, Time)>,
     /// Whether this disk votes for its member in the present epoch.
     pub(super) votes: bool,
@@ -62,7 +63,7 @@ pub(super) struct Peer {
     lagged_at: Time,
     /// When the link to the voting disk last went down.
     went_down_at: Option<Time>,
-    /// The highest level that the peer's binary supports.
+    /// The highest feature level that the peer's binary supports.
     level: Option<u32>,
     program: Option<BinaryInfo>,
     /// The capacity in the latest `Hello`, with the disk that sent it.
@@ -175,7 +176,7 @@ impl Links {
         self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked_disk?)))
     }
 
-    /// Records that a peer asked for old entries, so its disk is not up to date.
+    /// Records that a peer requested old entries, so it is not up to date.
     pub(crate) fn record_lag(&mut self, peer: NodeId, now: Time) {
         self.peer_mut(peer).lagged_at = now;
     }
@@ -201,7 +202,10 @@ impl Links {
     /// The latest status report from the disk on the link, and when it arrived.
     pub(crate) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
         let Peer { status, linked_disk, .. } = self.peer(id);
-        status.as_ref().filter(|(status, _)| Some(status.disk) == *linked_disk).map(|(it, at)| (&**it, *at))
+        status
+            .as_ref()
+            .filter(|(status, _)| Some(status.disk) == *linked_disk)
+            .map(|(status, reported_at)| (&**status, *reported_at))
     }
 
     /// Enters an epoch in which `disks` vote for `members`. If `disks` is empty, the members and their disks stay the
@@ -242,7 +246,8 @@ impl Links {
         peer.level = Some(hello.levels.1);
         peer.program.clone_from(&hello.program);
         peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
-        peer.addresses = hello.addresses.clone().filter(|it| it.are_valid()).map(|it| (hello.nonce, it));
+        peer.addresses =
+            hello.addresses.clone().filter(|addresses| addresses.are_valid()).map(|addresses| (hello.nonce, addresses));
         if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
@@ -346,25 +351,25 @@ impl Links {
         addresses.as_ref().filter(|(sender, _)| Some(*sender) == *voter).map(|(_, addresses)| &**addresses)
     }
 
-    /// The program in the latest valid `Hello` under this id.
+    /// The binary that the latest valid `Hello` under this id described.
     pub(crate) fn binary_of(&self, id: NodeId) -> Option<&BinaryInfo> {
         self.peer(id).program.as_ref()
     }
 
-    /// Whether the peer has announced a highest supported level below `level`.
+    /// Whether the highest feature level that the peer has announced is below `level`.
     pub(crate) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)
     }
 
-    /// The start-up settings of the other members that have reported theirs.
+    /// The startup options of the other members that have reported theirs.
     pub(crate) fn member_startup_options(&self) -> impl Iterator<Item = (NodeId, &StartupOptions)> {
         self.members.iter().filter_map(|id| Some((id, self.peer(id).startup_options.as_deref()?)))
     }
 
-    /// The reason to refuse `hello`, if there is one.
+    /// The reason to reject `hello`, if there is one.
     ///
-    /// `level_min` is the level of the cluster, and `epoch` the current epoch. Another disk may take over a member's
-    /// link only if the voting disk has been disconnected since `absent_since` or earlier.
+    /// `level_min` is the feature level of the cluster, and `epoch` the current epoch. Another disk may take over a
+    /// member's link only if the voting disk has been disconnected since `absent_since` or earlier.
     pub(super) fn link_rejection(
         &self,
         from: NodeId,
@@ -380,7 +385,9 @@ impl Links {
             Some(LinkRejection::NotAMember)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRejection::Cluster)
-        } else if hello.bootstrapped.is_some() && hello.program.as_ref().is_some_and(|it| it.version < self.version) {
+        } else if hello.bootstrapped.is_some()
+            && hello.program.as_ref().is_some_and(|binary| binary.version < self.version)
+        {
             Some(LinkRejection::Outdated(self.version))
         } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
             Some(LinkRejection::Incarnation)

@@ -37,8 +37,8 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
 
 fn links() -> Links {
     let node = NodeId(0);
-    let draft = ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() };
-    let configuration = Configuration::new(draft).unwrap();
+    let spec = ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() };
+    let configuration = Configuration::new(spec).unwrap();
     let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
     let identity = Identity {
         node,
@@ -57,8 +57,8 @@ fn links() -> Links {
     links
 }
 
-/// Why n0 refuses `hello`, if it does. The lowest accepted level is 2. Another disk may take the link only if the
-/// voter's link has been down since time 10 or earlier.
+/// Why n0 rejects `hello`, if it does. The lowest accepted feature level is 2. Another disk may take the link only if
+/// the voter's link has been down since time 10 or earlier.
 fn rejection(links: &Links, hello: &Hello) -> Option<LinkRejection> {
     links.link_rejection(N1, hello, (2, Epoch::ZERO, Time(10)))
 }
@@ -67,7 +67,7 @@ fn rejection(links: &Links, hello: &Hello) -> Option<LinkRejection> {
 fn hello_is_rejected_with_its_reason() {
     let mut links = links();
     links.record_hello(N1, &hello(VOTER, 5), Time::ZERO);
-    for (hello, why) in [
+    for (hello, expected) in [
         (Hello { levels: (2, 2), ..hello(VOTER, 5) }, None),
         (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
         (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
@@ -78,18 +78,18 @@ fn hello_is_rejected_with_its_reason() {
         (hello(3, 1), Some(LinkRejection::Taken(Epoch::ZERO))),
         (Hello { bootstrapped: None, ..hello(3, 1) }, Some(LinkRejection::Disk)),
     ] {
-        assert_eq!(rejection(&links, &hello), why, "{hello:?}");
+        assert_eq!(rejection(&links, &hello), expected, "{hello:?}");
     }
     assert_eq!([2, 3].map(|level| links.is_older_than(N1, level)), [false, true]);
 }
 
 #[test]
 fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
-    for (went_down_at, why) in [(10, None), (11, Some(LinkRejection::Taken(Epoch::ZERO)))] {
+    for (went_down_at, expected) in [(10, None), (11, Some(LinkRejection::Taken(Epoch::ZERO)))] {
         let mut links = links();
         links.record_hello(N1, &hello(VOTER, 1), Time::ZERO);
         links.unlink(N1, Time(went_down_at));
-        assert_eq!(rejection(&links, &hello(3, 1)), why);
+        assert_eq!(rejection(&links, &hello(3, 1)), expected);
     }
 }
 
