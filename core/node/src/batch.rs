@@ -43,23 +43,25 @@ struct Content {
     bytes: Bytes,
 }
 
-/// The timestamp that a leader gives to a batch. [`crate::service::session::TimestampFilter`] decides whether the stamp
-/// advances the replicated log time.
+/// The timestamp that a leader gives to a batch. [`crate::service::session::TimestampFilter`] decides whether the
+/// timestamp advances the replicated log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timestamp {
+    /// The log time that the leader proposes for the batch.
     pub time: Time,
-    /// The view of the leader that issued the stamp.
+    /// The view of the leader that issued the timestamp.
     pub view: View,
-    /// The commit index of that leader when it began to stamp batches.
+    /// The commit index of that leader when it began to issue timestamps.
     pub base_index: Index,
-    /// The median of the voters' clocks, which may still be wrong. It is unknown if the service has no use for it.
+    /// The median of the voters' wall clocks, which may still be wrong. It is [`UnixTime::UNKNOWN`] if the service does
+    /// not use the time of day.
     pub time_of_day: UnixTime,
-    /// Whether that time may have stepped since the previous batch. Encoded as the highest bit of the time.
+    /// Whether `time_of_day` may have jumped since the previous batch. Encoded as the highest bit of `time_of_day`.
     pub has_stepped: bool,
 }
 
 impl Timestamp {
-    /// A stamp that belongs to no leader. It always advances log time.
+    /// A timestamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
         Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN, has_stepped: false }
     }
@@ -83,7 +85,7 @@ pub enum Command<P = Bytes> {
     },
     /// Keeps a session from expiring.
     KeepAlive { session: SessionId },
-    /// Ends a session before it expires.
+    /// Closes a session before it expires.
     Close { session: SessionId },
 }
 
@@ -111,8 +113,9 @@ const BASE_INDEX_OFFSET: usize = VIEW_OFFSET + 9;
 const TIME_OF_DAY_OFFSET: usize = BASE_INDEX_OFFSET + 8;
 /// Bytes of a client batch before its first command.
 const HEADER_LEN: usize = TIME_OF_DAY_OFFSET + 8;
+/// The bit of the encoded time of day that holds [`Timestamp::has_stepped`].
 const STEPPED: u64 = 1 << 63;
-/// Bytes of an encoded request without its payload.
+/// Bytes of an encoded request without its payload: tag, session, sequence, `acked` and payload length.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
 const CALLER_OVERHEAD: usize = 2;
@@ -165,7 +168,7 @@ impl Batch {
 
     /// The entry that ends an epoch, and carries the configuration of the next one.
     pub fn change(change: &Change) -> Self {
-        // The level comes first, because a higher level may encode the rest differently.
+        // The feature level comes first, because a higher feature level may encode the rest differently.
         let head = Vec::from([CHANGE, u8::try_from(change.level).expect("a level fits in one byte")]);
         Self::from_checked(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
@@ -181,6 +184,7 @@ impl Batch {
         Self::from_checked([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())
     }
 
+    /// The capacities that the batch sets; `None` for other batches.
     #[inline]
     pub fn as_capacities(&self) -> Option<Capacities> {
         if self.bytes()[0] == CAPACITIES { Capacities::decode(&self.bytes()[HEADER_LEN..]) } else { None }
@@ -257,19 +261,19 @@ impl Batch {
         self.bytes()[0] == NOOP
     }
 
-    /// The stamp of the batch; `None` for a no-op, a change and a start.
+    /// The timestamp of the batch; `None` for a no-op, a change and a start.
     pub fn timestamp(&self) -> Option<Timestamp> {
-        let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
+        let u64_at = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
             _ => {
-                let time_of_day = UnixTime(word(TIME_OF_DAY_OFFSET) & !STEPPED);
-                let has_stepped = word(TIME_OF_DAY_OFFSET) & STEPPED != 0;
-                let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
+                let time_of_day = UnixTime(u64_at(TIME_OF_DAY_OFFSET) & !STEPPED);
+                let has_stepped = u64_at(TIME_OF_DAY_OFFSET) & STEPPED != 0;
+                let view = View { round: u64_at(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
                 Some(Timestamp {
-                    time: Time(word(1)),
+                    time: Time(u64_at(1)),
                     view,
-                    base_index: Index(word(BASE_INDEX_OFFSET)),
+                    base_index: Index(u64_at(BASE_INDEX_OFFSET)),
                     time_of_day,
                     has_stepped,
                 })
@@ -381,7 +385,7 @@ impl Default for BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch with room for commands of `capacity` bytes in total.
+    /// An empty builder with a buffer for commands of `capacity` bytes in total.
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_LEN + capacity);
         bytes.resize(HEADER_LEN, 0);
@@ -442,7 +446,8 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// Returns the batch, stamped with `timestamp`, in a buffer without spare capacity. The builder is empty afterwards.
+    /// Returns the batch with the given `timestamp`, in a buffer without spare capacity. The builder is empty
+    /// afterwards.
     pub fn finish(&mut self, timestamp: Timestamp) -> Batch {
         self.bytes[0] = CLIENT;
         self.bytes[1..9].copy_from_slice(&timestamp.time.0.to_le_bytes());
@@ -495,6 +500,7 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
     (is_level_valid && rest.is_empty()).then_some(change)
 }
 
+/// Decodes the commands of a client batch one by one. Its methods return `None` if the bytes are malformed.
 struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
@@ -612,12 +618,12 @@ mod tests {
         assert_eq!((noop.timestamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// Two changes: one at the first level, and one at a higher level.
+    /// Two changes: one at the first feature level, and one at a higher feature level.
     fn changes() -> [Change; 2] {
-        let draft = ConfigurationSpec { window: 7, ..Default::default() };
+        let spec = ConfigurationSpec { window: 7, ..Default::default() };
         let disks = vec![DataDirectoryId(9)];
         let addresses = vec![Default::default()];
-        let first = Change::of_settings(Epoch(3), draft);
+        let first = Change::of_settings(Epoch(3), spec);
         [first.clone(), Change { level: feature_level::SYNTHETIC_FEATURE_LEVEL, disks, addresses, ..first }]
     }
 
@@ -641,8 +647,8 @@ mod tests {
     #[test]
     fn truncated_or_extended_batch_is_rejected() {
         let [settings_change, members_change] = changes().map(|change| Batch::change(&change));
-        for whole in [batch(), settings_change, members_change, Batch::noop()] {
-            let bytes = whole.bytes();
+        for complete_batch in [batch(), settings_change, members_change, Batch::noop()] {
+            let bytes = complete_batch.bytes();
             for end in 0..bytes.len() {
                 assert_eq!(Batch::decode(bytes.slice(..end)), Err(BatchError), "prefix of {end}");
             }

@@ -28,12 +28,12 @@ pub struct EpochConfiguration {
     /// The [feature_level] of the cluster, which limits the kinds of entries that its log may hold.
     pub level: u32,
     pub configuration: Configuration,
-    /// For each member, the disk with which that member votes, in the order of the members. Empty as long as all
-    /// members vote with the disks that the cluster was bootstrapped with.
+    /// The id of the data directory with which each member votes, in the order of the members. Empty as long as all
+    /// members vote with the data directories that the cluster was bootstrapped with.
     pub disks: Vec<DataDirectoryId>,
     /// The addresses of each member, in the order of the members. Empty until a change sets them.
     pub addresses: Vec<Addresses>,
-    /// No member has one.
+    /// The node ids that are reserved for future members. An id loses its reservation when it becomes a member.
     pub reservations: BTreeMap<NodeId, Reservation>,
 }
 
@@ -159,8 +159,8 @@ impl ConfigurationHistory {
 
     /// The history of a new cluster, whose first configuration is the latest one in `parts`.
     pub fn from_latest_part(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
-        let (_, Change { draft, .. }) = parts.into_iter().last()?;
-        Configuration::new(draft).ok().map(Self::new)
+        let (_, Change { draft: spec, .. }) = parts.into_iter().last()?;
+        Configuration::new(spec).ok().map(Self::new)
     }
 
     /// Rebuilds a history from the parts in a snapshot. Returns `None` if a cluster whose first configuration is
@@ -187,12 +187,12 @@ mod tests {
     /// The history of a log of `length` batches. `changes` lists the batches that change the window, each as (index,
     /// epoch, window). All other batches are no-ops.
     fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
-        let draft = |window| ConfigurationSpec { window, ..Default::default() };
-        let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
+        let spec = |window| ConfigurationSpec { window, ..Default::default() };
+        let mut history = ConfigurationHistory::new(Configuration::new(spec(4)).unwrap());
         for index in 1..=length {
-            let change = changes.iter().find(|(at, ..)| *at == index);
+            let change = changes.iter().find(|(change_index, ..)| *change_index == index);
             let batch =
-                change.map(|(_, epoch, window)| Batch::change(&Change::of_settings(Epoch(*epoch), draft(*window))));
+                change.map(|(_, epoch, window)| Batch::change(&Change::of_settings(Epoch(*epoch), spec(*window))));
             history.observe(Index(index), &batch.unwrap_or(Batch::noop()));
         }
         history
@@ -203,10 +203,14 @@ mod tests {
         let changes = [(3, 2, 9), (5, 1, 2), (6, 1, 7), (7, 2, 8), (10, 2, 1)];
         let check = |length, (epoch, first, window), end| {
             let history = history(&changes, length);
-            let EpochConfiguration { epoch: found, first: from, configuration, .. } =
+            let EpochConfiguration { epoch: actual_epoch, first: actual_first, configuration, .. } =
                 history.epoch_after(Index(length));
-            assert_eq!((found.0, from.0, configuration.window()), (epoch, first, window), "after {length}");
-            assert_eq!(history.end_of(*found), end, "after {length}");
+            assert_eq!(
+                (actual_epoch.0, actual_first.0, configuration.window()),
+                (epoch, first, window),
+                "after {length}"
+            );
+            assert_eq!(history.end_of(*actual_epoch), end, "after {length}");
             let genesis = Configuration::new(ConfigurationSpec { window: 4, ..Default::default() }).unwrap();
             assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
         };
@@ -223,14 +227,14 @@ mod tests {
     #[test]
     fn invalid_specs_and_a_foreign_genesis_are_rejected() {
         let genesis = Configuration::new(ConfigurationSpec::default()).unwrap();
-        let error = |draft, disks: &[u128]| {
+        let error = |spec, disks: &[u128]| {
             let disks: Vec<DataDirectoryId> = disks.iter().copied().map(DataDirectoryId).collect();
-            genesis.with_spec(draft, &disks).unwrap_err().to_string()
+            genesis.with_spec(spec, &disks).unwrap_err().to_string()
         };
         assert!(error(ConfigurationSpec { window: 0, ..Default::default() }, &[1]).contains("window 0"));
         assert!(error(ConfigurationSpec::default(), &[1, 2]).contains("each member needs a disk"));
-        let parts = |draft| {
-            let change = Change::of_settings(Epoch::ZERO, draft);
+        let parts = |spec| {
+            let change = Change::of_settings(Epoch::ZERO, spec);
             ConfigurationHistory::from_parts(&genesis, vec![(Index(1), change)])
         };
         assert!(parts(ConfigurationSpec::default()).is_some());
@@ -243,11 +247,11 @@ mod tests {
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
             let last = history.epoch_after(Index(u64::MAX - 1)).first.0 + 9 * epoch;
             let disks = disks.into_iter().map(DataDirectoryId).collect();
-            let draft = ConfigurationSpec { window: 4, ..Default::default() };
+            let spec = ConfigurationSpec { window: 4, ..Default::default() };
             let level = if epoch == 2 { 2 } else { 1 };
             history.observe(
                 Index(last),
-                &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), draft) }),
+                &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), spec) }),
             );
             let expected: Vec<DataDirectoryId> = expected.into_iter().map(DataDirectoryId).collect();
             let level = if epoch > 1 { 2 } else { 1 };
@@ -258,19 +262,19 @@ mod tests {
     #[test]
     fn a_membership_change_needs_disks_and_addresses_and_later_changes_keep_them() {
         let mut history = history(&[], 4);
-        let draft = ConfigurationSpec { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
+        let spec = ConfigurationSpec { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
         let disks = vec![DataDirectoryId(3), DataDirectoryId(5)];
         let addresses = vec![Addresses::default(); 2];
-        let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
+        let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), spec.clone()) };
         let error = |change: Change| history.latest().with_change(&change).unwrap_err();
         assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::FeatureLevel(9));
         assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
         assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
-        let other = ConfigurationSpec { application: "counter".to_string(), ..draft.clone() };
-        assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
+        let other_application = ConfigurationSpec { application: "counter".to_string(), ..spec.clone() };
+        assert_eq!(error(Change { draft: other_application, ..change.clone() }), ConfigurationError::OtherApplication);
         let genesis = history.latest().clone();
         history.observe(Index(5), &Batch::change(&change));
-        history.observe(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
+        history.observe(Index(9), &Batch::change(&Change::of_settings(Epoch(2), spec)));
         assert!(history.epoch_after(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
         assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
     }

@@ -1,16 +1,17 @@
-//! Identifiers: members, views, log indexes, sessions, disks. Each is a newtype, so that one kind of number is never
-//! mistaken for another. Each has one text form for traces, golden scripts and reports.
+//! Identifiers of members, views, log indexes, sessions and data directories. Each is a newtype, so that one kind of
+//! number is never mistaken for another. Each has one text form for traces, golden scripts and reports.
 
 use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// The id of a member, from 0 to 63. A configuration change may give the id to a new member with another disk.
+/// The id of a member, from 0 to 63. A configuration change may give the id to a new member with another data
+/// directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct NodeId(pub u8);
 
 impl NodeId {
-    /// One more than the largest id, because a [`NodeSet`] is a 64-bit set.
+    /// One more than the largest id. The limit exists because sets of members are stored as 64-bit masks.
     pub const LIMIT: u8 = 64;
 }
 
@@ -160,7 +161,7 @@ impl View {
     /// The highest epoch that a view can encode.
     pub const EPOCH_MAX: Epoch = Epoch((1 << (u64::BITS - Self::ROUND_BITS)) - 1);
     /// The highest round within an epoch that is accepted from a peer. No cluster reaches this limit, so a message with
-    /// a higher round is damaged or forged.
+    /// a higher round is corrupted or forged.
     pub const ROUND_MAX: u64 = 1 << 42;
 
     /// An epoch's initial view, before any leader. Every node that has entered the epoch has promised it.
@@ -210,16 +211,16 @@ impl Index {
         Index(self.0 + 1)
     }
 
-    /// The index `by` positions later, saturating.
+    /// The index `count` positions later, saturating.
     #[must_use]
-    pub fn plus(self, by: u64) -> Index {
-        Index(self.0.saturating_add(by))
+    pub fn plus(self, count: u64) -> Index {
+        Index(self.0.saturating_add(count))
     }
 
-    /// The index `by` positions earlier, but at least `Index(0)`.
+    /// The index `count` positions earlier, but at least `Index(0)`.
     #[must_use]
-    pub fn minus(self, by: u64) -> Index {
-        Index(self.0.saturating_sub(by))
+    pub fn minus(self, count: u64) -> Index {
+        Index(self.0.saturating_sub(count))
     }
 }
 
@@ -235,15 +236,16 @@ impl Digest {
     }
 }
 
-/// Counts the starts of a node on one disk: one incarnation is one run of the member's process. The number is durable
-/// before the first message of that run.
+/// Counts the starts of a node on one data directory: one incarnation is one run of the member's process. The number is
+/// durable before the first message of that run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Marks a disk that the cluster has refused: no node opens that disk again. No real count of starts is this high.
+    /// Marks a data directory that the cluster has rejected, so that no node opens it again. No real count of starts is
+    /// this high.
     pub const RETIRED: Incarnation = Incarnation(u64::MAX / 2 - 1);
-    /// Like [`Self::RETIRED`], for a disk on the side of a fork that has stopped.
+    /// Like [`Self::RETIRED`], for a data directory that belongs to the stopped branch of a forked cluster.
     pub const FORKED: Incarnation = Incarnation(u64::MAX / 2 - 2);
 
     pub fn is_retired(self) -> bool {
@@ -251,11 +253,12 @@ impl Incarnation {
     }
 }
 
-/// A random id of a disk, drawn when the data directory is formatted. It distinguishes disks with the same node id.
+/// The random id of a data directory, generated when the directory is formatted. It distinguishes data directories with
+/// the same node id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DataDirectoryId(pub u128);
 
-/// The id of a cluster: a hash of the initial configuration and of all initial members' disk nonces.
+/// The id of a cluster: a hash of the initial configuration and of the [`DataDirectoryId`]s of all initial members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -286,17 +289,20 @@ pub struct SessionId {
 }
 
 impl SessionId {
-    /// No batch has this many commands.
+    /// The bit of `position` that marks an offered id. It cannot occur in a real position, because no batch has this
+    /// many commands.
     const OFFERED: u32 = 1 << 31;
 
-    /// The id that a process offers as its `number`th after executing `index`. `None` if the values do not fit.
+    /// The `number`th session id that a member's process offers to clients after it has executed `index`. The position
+    /// packs the node id (6 bits), the incarnation (16 bits) and `number` (9 bits). Returns `None` if a value does not
+    /// fit.
     pub fn offered(index: Index, node: NodeId, incarnation: Incarnation, number: u32) -> Option<Self> {
         let incarnation = u32::from(u16::try_from(incarnation.0).ok()?);
         let position = Self::OFFERED | u32::from(node.0) << 25 | incarnation << 9 | number;
         (node.0 < 1 << 6 && number < 1 << 9).then_some(Self { index, position })
     }
 
-    /// Whether the session is opened by its first request.
+    /// Whether a member offered this id. Such a session is opened by its first request instead of a registration.
     #[inline]
     pub fn is_offered(self) -> bool {
         self.position >= Self::OFFERED
@@ -316,6 +322,7 @@ pub struct OpId(pub u64);
 pub struct Revision(pub u64);
 
 impl Revision {
+    /// The revision that follows this one. It saturates at `u64::MAX`.
     #[must_use]
     #[inline]
     pub fn next(self) -> Revision {
@@ -328,10 +335,11 @@ impl Revision {
 pub struct LeaseId(pub u64);
 
 impl LeaseId {
+    /// The id 0, which means "no lease".
     pub const NONE: LeaseId = LeaseId(0);
 }
 
-/// Reads the text form, a hexadecimal number.
+/// Parses the text form, a hexadecimal number.
 impl FromStr for LeaseId {
     type Err = ParseIntError;
 
@@ -362,7 +370,7 @@ text_form! {
     Index: index => ("{}", index.0);
     Digest: digest => ("{:016x}", digest.0);
     Incarnation: incarnation => ("{}", incarnation.0);
-    DataDirectoryId: nonce => ("{:032x}", nonce.0);
+    DataDirectoryId: id => ("{:032x}", id.0);
     ClusterId: cluster => ("{:032x}", cluster.0);
     ConnectionId: connection => ("#{}", connection.0);
     SessionId: session => ("{}/{}", session.index, session.position);
@@ -388,7 +396,7 @@ impl fmt::Debug for NodeSet {
     }
 }
 
-/// Identifies the request that a response answers.
+/// Identifies the request to which a response belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum RequestKey {
     /// A number chosen by the client.

@@ -64,7 +64,7 @@ pub use configuration::{
     binary::{BinaryInfo, MemberBinaries, Versions},
     capacity::{Capacities, Capacity},
     feature_level::{FIRST_FEATURE_LEVEL, NEWEST_FEATURE_LEVEL, SYNTHETIC_FEATURE_LEVEL},
-    layout::{Delays, Fate, Layout, Progress, Survival},
+    layout::{Delays, Layout, LossImpact, Progress, Survival},
     membership::{Addresses, ChangeProgress, Edit, EditError, Membership, MembershipEntry, Setting},
     role::{ConfiguredRole, Placement},
     units,

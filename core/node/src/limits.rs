@@ -1,8 +1,8 @@
 //! Bounds on the size of a message, the work of a step and the memory of a node.
 //!
 //! The defaults suit every deployment, so `ios.toml` has no setting for them. The limits are fields instead of
-//! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits,
-//! so that it also runs the code that handles a reached limit by splitting, deferring or refusing work.
+//! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits, so
+//! that it also runs the code that handles a reached limit by splitting, deferring or rejecting work.
 
 use crate::time::Nanos;
 use serde::{Deserialize, Serialize};
@@ -41,17 +41,17 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Entries in one answer to `Fetch`, for each piece that it asks for.
+    /// Entries in one response to `Fetch`, for each chunk that it requests.
     FetchEntries fetch_entries = 256;
-    /// The same for payload bytes; the last entry may exceed the limit. The limit is small so that answers do not delay
-    /// new commits on a thin link.
+    /// Payload bytes in one response to `Fetch`, for each chunk that it requests; the last entry may exceed the limit.
+    /// The limit is small so that these responses do not delay new commits on a slow link.
     FetchBytes fetch_bytes = 32 << 10;
     /// Entries in one chunk of a promise, and in one request for the batches that a promise has omitted.
     PromiseEntries promise_entries = 128;
     /// Payload bytes in one chunk of a promise. Large batches, and batches beyond this limit, are *omitted*: only their
     /// digests are sent. The limit is small because a promise is retransmitted on a timer.
     PromiseBytes promise_bytes = 4 << 10;
-    /// Payload bytes in one answer to a request for omitted batches; the last batch may exceed the limit.
+    /// Payload bytes in one response to a request for omitted batches; the last batch may exceed the limit.
     OmittedBytes omitted_bytes = 256 << 10;
     /// Proposals in one retransmission, oldest first. The number doubles while the leader finds all of them lost.
     ResendProposals resend_proposals = 16;
@@ -79,13 +79,14 @@ limits! {
     /// Keys that a snapshot visits in one step. Keys created after the snapshot started are skipped, but they count
     /// too, because skipping takes time.
     SnapshotKeysPerStep snapshot_keys_per_step = 1024;
-    /// Bytes of the reads that are ready to be answered. The reads of slow clients have their own limit of the same
-    /// size. Further reads are refused.
+    /// Bytes of the reads that are ready to be executed. The reads of slow clients have their own limit of the same
+    /// size. Further reads are rejected.
     ReadyReadBytes ready_read_bytes = 64 << 20;
     /// Bytes of the reads that are deferred for one slow client; the last read may exceed the limit.
     SlowClientBytes slow_client_bytes = 1 << 20;
-    /// The [work](crate::service::work) of one step for each of batches, reads and watches; the last item may exceed
-    /// the limit. It pays for sending 1 MiB, so the driver notices a slow client before too many results have piled up.
+    /// The [work](crate::service::work) that one step may spend on each of batches, reads and watches; the last item
+    /// may exceed the limit. The default equals the work of sending 1 MiB, so the driver notices a slow client before
+    /// too many results have piled up.
     WorkPerStep work_per_step = 8 << 20;
     /// Bytes of events in one response; the events of the last revision may exceed the limit.
     WatchResponseBytes watch_response_bytes = 256 << 10;
@@ -94,19 +95,21 @@ limits! {
     Sessions sessions = 1 << 16;
     /// Bytes of the long replies that all sessions cache together. This limit must be the same on all members.
     CachedReplyBytes cached_reply_bytes = 64 << 20;
-    /// Once the replies of one batch have this many bytes, the batch's remaining requests are refused without
+    /// Once the replies of one batch have this many bytes, the batch's remaining requests are rejected without
     /// execution. Otherwise a batch whose requests read large values could need a thousand times its own size in
     /// memory. This limit must be the same on all members.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
     /// Bytes of batches that the log holds in memory. Older, executed batches are read from the disk when needed.
     LogMemoryBytes log_memory_bytes = 64 << 20;
-    /// The [work](crate::service::work) that a tenant may cause in one batch beyond what its requests pay for. Its
-    /// further requests in the batch are refused. This limit must be the same on all members.
+    /// The [work](crate::service::work) that a tenant may cause in one batch beyond the work that its requests were
+    /// charged for. Its further requests in the batch are rejected. This limit must be the same on all members.
     DebtWork debt_work = 20_000_000;
-    /// Ids of ended sessions that are kept. A member's offer of an id is good until this many later ones have ended.
-    /// This limit must be the same on all members.
+    /// How many ids of closed or expired sessions are remembered. A session id that a member has offered stays valid
+    /// until this many sessions with later ids have been closed or have expired. This limit must be the same on all
+    /// members.
     EndedSessions ended_sessions = 1024;
-    /// A snapshot of more bytes takes long to write and to send, so the next one waits until the log has grown as much.
+    /// A snapshot of more bytes than this takes long to write and to send, so the next snapshot is postponed until the
+    /// log has grown by the size of the snapshot.
     LargeSnapshotBytes large_snapshot_bytes = 32 << 20;
 }
 
@@ -117,16 +120,19 @@ impl Limits {
     }
 }
 
-/// The long periods of a node. They are fields for the same reason as the limits: a simulated run lasts seconds.
+/// The long time periods of a node. They are fields for the same reason as the limits: a simulated run lasts only
+/// seconds, so the simulator must shorten them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Durations {
-    /// Between two comparisons of the time of day with a peer, because monotonic clocks drift apart.
+    /// The interval at which the time of day is compared with a peer's. The comparison is repeated because monotonic
+    /// clocks drift apart.
     pub clock_comparison: Nanos,
-    /// How long a member without a leader keeps trusting its local copy of the rights.
+    /// How long a member without a leader keeps trusting its local copy of the permissions.
     pub local_rights: Nanos,
     /// A snapshot in memory that no client has read for this long is freed.
     pub idle_snapshot: Nanos,
-    /// After a member has lost office, a leader with a worse role first waits this long before it hands over to it.
+    /// The initial time that a leader with a less preferred role waits before it hands leadership over to a member that
+    /// has recently lost it.
     pub handover_wait: Nanos,
 }
 

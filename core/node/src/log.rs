@@ -36,7 +36,7 @@ use core::mem;
 /// The largest gap that a replica leaves in its log. Options can only lower this limit.
 pub(crate) const GAP_MAX: u64 = 1 << 22;
 
-/// The memory for an entry whose batch is on the disk only.
+/// The bytes of memory that are counted for an entry whose batch is on the disk only.
 pub(crate) const ENTRY_BYTES: u64 = 128;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. The value is the
@@ -51,7 +51,7 @@ pub struct LogGap(pub Index, pub Index);
 /// allocates an entry for every index, even for those in a gap.
 ///
 /// `indexes` is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
-/// `loss` says whether records were lost that recovery cannot identify.
+/// `has_lost_records` says whether records were lost that recovery cannot identify.
 ///
 /// A replica records every index that it holds, and never records an index more than [`GAP_MAX`] above the highest one
 /// recorded before. So unless records were lost, neighbours are at most that far apart, and the commit index is not
@@ -60,9 +60,9 @@ pub fn check_gaps(
     base: Index,
     indexes: impl Iterator<Item = Index>,
     commit_index: Index,
-    loss: bool,
+    has_lost_records: bool,
 ) -> Result<(), LogGap> {
-    let gap_max = if loss { GAP_MAX + LOST_RECORDS_MAX } else { GAP_MAX };
+    let gap_max = if has_lost_records { GAP_MAX + LOST_RECORDS_MAX } else { GAP_MAX };
     let mut last = base;
     for index in indexes {
         if index > last.plus(gap_max) {
@@ -70,7 +70,7 @@ pub fn check_gaps(
         }
         last = index;
     }
-    let commit_index_max = if loss { last.plus(gap_max) } else { last };
+    let commit_index_max = if has_lost_records { last.plus(gap_max) } else { last };
     if commit_index > commit_index_max { Err(LogGap(last, commit_index)) } else { Ok(()) }
 }
 
@@ -84,7 +84,7 @@ pub struct LogEntry {
     /// A newer record of this index, of which only the header survived.
     pub unknown: Option<Box<Unknown>>,
     /// Whether the replica is sure that it has lost no newer record of this index. An entry can be certain even in an
-    /// incomplete log, that is, after recovery found damage and could not tell which records are gone.
+    /// incomplete log, that is, after recovery found corruption and could not tell which records are gone.
     pub certain: bool,
 }
 
@@ -98,7 +98,8 @@ impl LogEntry {
         Self { accepted: Some((view, batch)), committed, unknown: None, certain: true }
     }
 
-    /// Whether no newer record of this index can be lost.
+    /// Whether the replica is sure that it has lost no newer record of this index, neither an identified nor an
+    /// unidentified one.
     pub fn is_intact(&self) -> bool {
         self.certain && self.unknown.is_none()
     }
@@ -272,8 +273,8 @@ impl Log {
     /// Restores the configurations, which were lost together with the snapshot. `history` comes from another snapshot,
     /// at `index`, which must be neither below the base nor above the commit index.
     pub fn restore_history(&mut self, index: Index, mut history: ConfigurationHistory) {
-        for at in (index.next().0..=self.commit_index.0).map(Index) {
-            history.observe(at, self.accepted_batch(at));
+        for later_index in (index.next().0..=self.commit_index.0).map(Index) {
+            history.observe(later_index, self.accepted_batch(later_index));
         }
         self.history = history;
     }
@@ -298,6 +299,7 @@ impl Log {
         self.hashes.get(usize::try_from(index.0.checked_sub(self.base().0)?).ok()?).copied()
     }
 
+    /// The committed prefix: the commit index and its log hash.
     pub fn prefix(&self) -> Prefix {
         Prefix { index: self.commit_index, hash: self.commit_hash() }
     }
@@ -363,6 +365,7 @@ impl Log {
         self.first.minus(self.compacted_digests.len() as u64)
     }
 
+    /// The digest of the batch at `index`, if that is one of the most recently compacted batches.
     pub fn compacted_digest(&self, index: Index) -> Option<Digest> {
         self.compacted_digests.get(usize::try_from(index.0.checked_sub(self.first_remembered().0)?).ok()?).copied()
     }
@@ -409,8 +412,16 @@ impl Log {
         let unknown_count = self.entries.iter().filter(|entry| entry.unknown.is_some()).count() as u64;
         let committed = self.entries.iter().take_while(|entry| entry.committed && entry.accepted.is_some()).count();
         audit::compare("bytes of the log", self.memory_bytes, self.entries.iter().map(LogEntry::bytes).sum())?;
-        audit::compare("evicted bytes", self.evicted_bytes, self.evicted.iter().map(|it| it.location.bytes()).sum())?;
-        audit::compare("spilled bytes", self.spilled_bytes, self.spilled.values().map(|it| it.location.bytes()).sum())?;
+        audit::compare(
+            "evicted bytes",
+            self.evicted_bytes,
+            self.evicted.iter().map(|stored| stored.location.bytes()).sum(),
+        )?;
+        audit::compare(
+            "spilled bytes",
+            self.spilled_bytes,
+            self.spilled.values().map(|stored| stored.location.bytes()).sum(),
+        )?;
         audit::compare("unreadable records", self.unknown_count(), unknown_count)?;
         audit::compare("commit index", self.commit_index, self.last_evicted().plus(committed as u64))?;
         audit::require(self.compacted_digests.len() as u64 <= WINDOW_MAX, "too many compacted digests are kept")
@@ -423,11 +434,11 @@ impl Log {
 
     /// The entry at `index`. Extends `entries` with blank entries if they do not reach that far.
     fn entry_mut(&mut self, index: Index) -> &mut LogEntry {
-        let at = self.position(index).expect("the log begins above its base");
-        while at >= self.entries.len() {
+        let position = self.position(index).expect("the log begins above its base");
+        while position >= self.entries.len() {
             self.entries.push_back(LogEntry::default());
         }
-        &mut self.entries[at]
+        &mut self.entries[position]
     }
 
     fn forget_spilled(&mut self, index: Index) {
@@ -504,22 +515,27 @@ mod tests {
 
     #[test]
     fn recovery_and_replica_have_the_same_gap_limit() {
-        let check = |held: &[u64], commit_index, loss| {
-            check_gaps(Index::ZERO, held.iter().map(|index| Index(*index)), Index(commit_index), loss)
+        let check = |stored: &[u64], commit_index, has_lost_records| {
+            check_gaps(Index::ZERO, stored.iter().map(|index| Index(*index)), Index(commit_index), has_lost_records)
         };
         assert_eq!(check(&[], 0, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 2], 2, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 3], 2, false), Err(LogGap(Index(2), Index(GAP_MAX + 3))));
         assert_eq!(check(&[GAP_MAX + 1], 0, false), Err(LogGap(Index(0), Index(GAP_MAX + 1))));
         assert_eq!(check(&[1, 2], 3, false), Err(LogGap(Index(2), Index(3))), "commit index beyond the last entry");
-        let far = GAP_MAX + LOST_RECORDS_MAX;
-        assert_eq!(check(&[far, 2 * far], 3 * far, true), Ok(()));
-        assert_eq!(check(&[far + 1], 0, true), Err(LogGap(Index(0), Index(far + 1))));
+        let gap_max_with_loss = GAP_MAX + LOST_RECORDS_MAX;
+        assert_eq!(check(&[gap_max_with_loss, 2 * gap_max_with_loss], 3 * gap_max_with_loss, true), Ok(()));
+        assert_eq!(check(&[gap_max_with_loss + 1], 0, true), Err(LogGap(Index(0), Index(gap_max_with_loss + 1))));
         assert_eq!(check(&[1], u64::MAX - 1, true), Err(LogGap(Index(1), Index(u64::MAX - 1))));
-        let above =
-            |base, held, commit_index| check_gaps(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
-        assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
-        assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
+        let check_above_base = |base, stored, commit_index| {
+            check_gaps(Index(base), [Index(stored)].into_iter(), Index(commit_index), false)
+        };
+        assert_eq!(
+            check_above_base(1 << 40, (1 << 40) + GAP_MAX, 1 << 40),
+            Ok(()),
+            "the gap is measured from the base"
+        );
+        assert_eq!(check_above_base(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `is_within_gap` and `check_gaps` must have the same limit.
         let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
         assert!(
@@ -553,7 +569,7 @@ mod tests {
         assert_eq!(log.bytes(), 3 * batch_bytes, "a learned batch replaces the accepted one");
         log.install(Index(5), 7, history());
         assert_eq!(
-            [4, 5, 6, 7].map(|at| log.hash_at(Index(at))),
+            [4, 5, 6, 7].map(|index| log.hash_at(Index(index))),
             [None, Some(7), Some(Batch::noop().digest().chain(7)), None]
         );
         assert_eq!(log.bytes(), batch_bytes);

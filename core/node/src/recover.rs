@@ -22,13 +22,13 @@
 //! # When acknowledged writes can be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
 //! certainty. An operator may declare that the missing disks are lost. The missing disks then count as disks that hold
-//! nothing ([`Recovery::declare_lost`]), and a damaged disk counts as if it had never held the records that it cannot
+//! nothing ([`Recovery::declare_lost`]), and a corrupted disk counts as if it had never held the records that it cannot
 //! identify. Execution stops at the first index whose batch is missing or might be outdated. So the result is a state
 //! that the cluster has been in, or was about to reach, but the latest acknowledged writes might be missing.
 //!
 //! # Copies and forks
-//! A retired disk never votes again, so it needs no seal. Another copy of it may have voted, so it counts as a log with
-//! a loss. Disks whose committed logs differ are never combined.
+//! A retired disk never votes again, so it needs no seal. However, another copy of that disk may have voted, so it is
+//! treated as a log that has lost records. Disks whose committed logs differ are never combined.
 
 use crate::{
     NodeConfig, OpenError,
@@ -58,11 +58,11 @@ pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed or retired when it was read.
     pub is_sealed: bool,
-    /// Whether the identity file is lost. Then `identity` is a guess, and its cluster is made up.
+    /// Whether the identity file is lost. In that case `identity` is a guess, and its cluster id is a placeholder.
     pub is_identity_lost: bool,
-    /// The member's complete phase 1 answer.
-    answer: PromiseReply,
-    /// The state before index 1 if the snapshot is lost.
+    /// The complete phase 1 reply that the member would send.
+    promise: PromiseReply,
+    /// The state that results from reading the disk. If the snapshot is lost, this is the state before index 1.
     state: (Machine<S>, ConfigurationHistory),
     recorded: RecordedHashes,
     /// The committed batches that a lost snapshot covered, as far as the log still has them.
@@ -95,7 +95,8 @@ impl CommittedLog {
         Self { base: *base, hashes, digests, is_forked }
     }
 
-    /// Whether the logs differ, or one is known to have forked and they have no index in common.
+    /// Whether the logs differ. Logs that have no index in common cannot be compared, and count as conflicting if one
+    /// of them is known to have forked.
     fn conflicts_with(&self, other: &Self) -> bool {
         let first = self.base.max(other.base);
         let [ours, theirs] = [self, other].map(|log| log.hashes.iter().skip((first.0 - log.base.0) as usize));
@@ -114,10 +115,10 @@ impl<S: Service> SurvivingDisk<S> {
     ) -> Result<Self, OpenError> {
         let mut disk = UnsealedDisk::new(disk);
         let is_sealed = disk.is_sealed();
-        let found = identity_in(&mut disk);
-        let is_identity_lost = found.as_ref().is_err_and(JournalError::is_identity_lost);
+        let stored_identity = identity_in(&mut disk);
+        let is_identity_lost = stored_identity.as_ref().is_err_and(JournalError::is_identity_lost);
         let is_outdated = salvage::is_snapshot_superseded(&mut disk);
-        let (mut identity, mut disk) = match found {
+        let (mut identity, mut disk) = match stored_identity {
             Ok(identity) if is_outdated => {
                 let guess = salvage::guess_identity(&mut disk, identity.genesis);
                 (identity, guess.ok_or(OpenError::Journal(JournalError::IdentityOutdated))?.1)
@@ -142,8 +143,8 @@ impl<S: Service> SurvivingDisk<S> {
         }
         let log = CommittedLog::new(&recovered, identity.incarnation == Incarnation::FORKED);
         let state = (replay.machine, replay.history);
-        let mut answer = response_of(recovered);
-        answer.has_lost_state = state.0.applied() < answer.compacted_through;
+        let mut reply = promise_reply_of(recovered);
+        reply.has_lost_state = state.0.applied() < reply.compacted_through;
         if is_identity_lost {
             let disks = genesis
                 .members()
@@ -153,46 +154,46 @@ impl<S: Service> SurvivingDisk<S> {
         }
         let is_retired = identity.incarnation.is_retired();
         if is_identity_lost || is_outdated || is_retired {
-            answer.lost_through = Index::MAX;
-            answer.entries.values_mut().for_each(|entry| entry.certain = false);
+            reply.lost_through = Index::MAX;
+            reply.entries.values_mut().for_each(|entry| entry.certain = false);
         }
         let mut covered = BTreeMap::new();
-        if answer.has_lost_state {
+        if reply.has_lost_state {
             covered.extend(
-                salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= answer.compacted_through),
+                salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= reply.compacted_through),
             );
         }
         let recorded = if options.check_replay { replay.recorded } else { RecordedHashes::default() };
         let is_sealed = is_sealed || is_retired;
-        Ok(Self { identity, is_sealed, is_identity_lost, answer, state, recorded, covered, log })
+        Ok(Self { identity, is_sealed, is_identity_lost, promise: reply, state, recorded, covered, log })
     }
 
     /// The index up to which all entries are committed, according to this disk.
     pub fn commit_index(&self) -> Index {
-        self.answer.commit_index
+        self.promise.commit_index
     }
 
     /// Whether the disk lacks a snapshot or records that it once had, or cannot show that it has them all.
     pub fn is_corrupted(&self) -> bool {
-        let PromiseReply { has_lost_state, lost_through, compacted_through, entries, .. } = &self.answer;
+        let PromiseReply { has_lost_state, lost_through, compacted_through, entries, .. } = &self.promise;
         *has_lost_state || lost_through > compacted_through || entries.values().any(|entry| entry.unknown.is_some())
     }
 
-    /// The time of day of the newest batch that has one.
+    /// The time of day of the newest batch that has one, or else that of the state.
     pub fn written(&self) -> Option<UnixTime> {
-        let timestamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.timestamp());
-        let of_state = self.state.0.service().time_of_day();
-        timestamps.map(|timestamp| timestamp.time_of_day).chain(of_state).find(|time| *time != UnixTime::UNKNOWN)
+        let timestamps = self.promise.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.timestamp());
+        let time_of_state = self.state.0.service().time_of_day();
+        timestamps.map(|timestamp| timestamp.time_of_day).chain(time_of_state).find(|time| *time != UnixTime::UNKNOWN)
     }
 
     /// The last index on the disk.
     pub fn last(&self) -> Index {
-        self.answer.end.minus(1)
+        self.promise.end.minus(1)
     }
 }
 
-/// The phase 1 answer about all entries that were not executed while the disk was read.
-fn response_of(
+/// Builds a phase 1 reply that reports all entries that were not executed while the disk was read.
+fn promise_reply_of(
     Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered,
 ) -> PromiseReply {
     let compacted_through = base.plus(evicted.len() as u64);
@@ -249,7 +250,7 @@ pub enum RecoveryError {
     NotSealed(NodeId),
     #[error("{}", OpenError::ReplayDiffers(*.0))]
     ReplayDiffers(Index),
-    /// No disk has either an undamaged snapshot or a log that starts at the first index.
+    /// No disk has either an intact snapshot or a log that starts at the first index.
     #[error("no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead")]
     NoState,
     #[error(
@@ -263,22 +264,23 @@ pub enum RecoveryError {
 pub struct Recovery<S> {
     /// The cluster's id, and the disks that voted in its first epoch, ordered by member.
     bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
-    /// The disks that the added identities name as voters.
+    /// The data directories that the identities of the added disks name as voters.
     known_disks: Vec<DataDirectoryId>,
-    /// The phase 1 answer of every added disk, whether or not it votes.
+    /// The phase 1 reply of every added disk, whether or not it votes.
     disks: BTreeMap<DataDirectoryId, PromiseReply>,
     covered: BTreeMap<Index, Batch>,
     logs: Vec<(NodeId, CommittedLog)>,
-    /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
+    /// The replies of the disks that vote in `epoch`, and an empty reply for each disk that is declared lost.
     voters: BTreeMap<NodeId, PromiseReply>,
     /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
     epoch: Option<Epoch>,
-    /// `Some` once a loss is accepted, even if no disk is missing.
+    /// The members whose disks are declared lost. `Some` once the operator has accepted a loss, even if no disk is
+    /// missing.
     declared_lost: Option<NodeSet>,
     unsealed: NodeSet,
     /// Initially the snapshot with the highest index, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
-    /// Those of the disk that `state` comes from.
+    /// The state hashes that were recorded on the disk from which `state` comes.
     recorded: RecordedHashes,
     /// One past the last index on any disk.
     end: Index,
@@ -310,37 +312,38 @@ impl<S: Service> Recovery<S> {
     /// Adds a disk. All disks must be added before anything is executed, and those without an identity last.
     pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
         let node = disk.identity.node;
-        let nonce = disk.identity.nonce;
+        let directory_id = disk.identity.nonce;
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
         if disk.is_identity_lost && self.bootstrapped.is_some() {
-            if !self.known_disks.contains(&nonce) {
+            if !self.known_disks.contains(&directory_id) {
                 return Err(RecoveryError::Unidentified(node));
             }
         } else if self.bootstrapped.get_or_insert_with(|| bootstrapped.clone()).0 != bootstrapped.0 {
             return Err(RecoveryError::OtherCluster(node));
         }
-        if self.disks.contains_key(&nonce) {
+        if self.disks.contains_key(&directory_id) {
             return Err(RecoveryError::DuplicateDisk(node));
         }
-        if let Some((other, _)) = self.logs.iter().find(|(_, log)| log.conflicts_with(&disk.log)) {
-            return Err(RecoveryError::Forked(*other, node));
+        if let Some((other_node, _)) = self.logs.iter().find(|(_, log)| log.conflicts_with(&disk.log)) {
+            return Err(RecoveryError::Forked(*other_node, node));
         }
         self.logs.push((node, disk.log));
-        self.known_disks
-            .extend(bootstrapped.1.into_iter().chain(disk.identity.entered.into_iter().flat_map(|it| it.disks)));
+        self.known_disks.extend(
+            bootstrapped.1.into_iter().chain(disk.identity.entered.into_iter().flat_map(|entered| entered.disks)),
+        );
         if !disk.is_sealed {
             self.unsealed.insert(node);
         }
-        self.end = self.end.max(disk.answer.end);
-        self.known_commit_index = self.known_commit_index.max(disk.answer.commit_index);
+        self.end = self.end.max(disk.promise.end);
+        self.known_commit_index = self.known_commit_index.max(disk.promise.commit_index);
         let applied = disk.state.0.applied();
-        let is_usable = !disk.answer.has_lost_state || disk.covered.contains_key(&Index(1));
+        let is_usable = !disk.promise.has_lost_state || disk.covered.contains_key(&Index(1));
         if is_usable && Some(applied) > self.state().map(Machine::applied) {
             self.state = Some(disk.state);
             self.recorded = disk.recorded;
         }
         self.covered.extend(disk.covered);
-        self.disks.insert(nonce, disk.answer);
+        self.disks.insert(directory_id, disk.promise);
         Ok(())
     }
 
@@ -354,7 +357,7 @@ impl<S: Service> Recovery<S> {
             return None;
         }
         // A disk knows which of its batches are committed, even if it has no vote.
-        let mut entries = self.disks.values().filter_map(|answer| answer.entries.get(&index));
+        let mut entries = self.disks.values().filter_map(|reply| reply.entries.get(&index));
         let committed = entries.find(|entry| entry.committed).and_then(|entry| entry.accepted.as_ref());
         let batch = match committed.map(|(_, batch)| batch).or(self.covered.get(&index)) {
             Some(batch) => batch.clone(),
@@ -370,12 +373,12 @@ impl<S: Service> Recovery<S> {
             }
         };
         machine.apply(index, &batch, &mut vec![], &mut vec![]);
-        machine.follow(history, &batch);
+        machine.update_configuration(history, &batch);
         self.recorded.check(index, machine.state_hash());
         Some((index, batch.digest()))
     }
 
-    /// Selects the answers of the disks that vote in the epoch of the next index.
+    /// Selects the replies of the disks that vote in the epoch of the next index.
     fn select_voters(&mut self) {
         let (Some((machine, history)), Some((_, initial_disks))) = (&self.state, &self.bootstrapped) else { return };
         let EpochConfiguration { epoch, configuration, disks, .. } = history.epoch_after(machine.applied());
@@ -383,17 +386,18 @@ impl<S: Service> Recovery<S> {
             return;
         }
         let disks = if disks.is_empty() { initial_disks } else { disks };
-        let answer = |(node, disk): (&NodeId, &DataDirectoryId)| {
+        let voter_reply = |(node, disk): (&NodeId, &DataDirectoryId)| {
             let is_declared_lost = self.declared_lost.is_some_and(|lost| lost.contains(*node));
             let empty = || is_declared_lost.then(|| PromiseReply { complete: true, ..PromiseReply::default() });
-            let mut answer = self.disks.get(disk).cloned().or_else(empty)?;
-            // Otherwise a damaged disk would block a decision that is possible without that disk.
+            let mut reply = self.disks.get(disk).cloned().or_else(empty)?;
+            // Ignore the records that the disk cannot identify. Otherwise a corrupted disk would block a decision that
+            // is possible without that disk.
             if self.declared_lost.is_some() {
-                answer.lost_through = Index::ZERO;
+                reply.lost_through = Index::ZERO;
             }
-            Some((*node, answer))
+            Some((*node, reply))
         };
-        self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();
+        self.voters = configuration.members().iter().zip(disks).filter_map(voter_reply).collect();
     }
 
     /// Whether the state has every acknowledged write: everything that the disks hold is executed, and the missing
@@ -412,14 +416,14 @@ impl<S: Service> Recovery<S> {
     }
 
     /// Accepts the loss of acknowledged writes. From now on, the missing disks of these members count as empty disks,
-    /// and records that a damaged disk cannot identify count as never written.
+    /// and records that a corrupted disk cannot identify count as never written.
     pub fn declare_lost(&mut self, members: NodeSet) {
         self.declared_lost = Some(self.declared_lost.unwrap_or(NodeSet::EMPTY).union(members));
         self.epoch = None;
     }
 
-    /// Executes all that the disks hold, and returns the members that it has declared lost for that. Each epoch may
-    /// lack other disks.
+    /// Executes everything that the disks hold, and declares the missing disks lost in order to do so. Returns the
+    /// members that were declared lost. The loop is needed because different disks may be missing in each epoch.
     pub fn execute_without_missing(&mut self) -> NodeSet {
         loop {
             self.declare_lost(self.missing());
@@ -461,10 +465,10 @@ impl<S: Service> Recovery<S> {
 ///
 /// The batch is contested by a record of a different batch at `index` whose payload is lost. It is also contested by a
 /// batch of a higher view at this or a later index, because the leader of that view might have decided otherwise. A
-/// committed batch that was fetched has no recorded view, so its view might be higher. A damaged record of the
-/// committed batch settles the question.
+/// committed batch that was fetched has no recorded view, so its view might be higher. If a corrupted record at `index`
+/// is marked as committed, its digest alone decides the result.
 fn is_uncontested(disks: &BTreeMap<DataDirectoryId, PromiseReply>, index: Index, digest: Digest) -> bool {
-    let entries_at_index = || disks.values().filter_map(|answer| answer.entries.get(&index));
+    let entries_at_index = || disks.values().filter_map(|reply| reply.entries.get(&index));
     let acceptances = entries_at_index().filter_map(|entry| entry.accepted.as_ref());
     let Some(view) = acceptances.filter(|(_, batch)| batch.digest() == digest).map(|(view, _)| *view).max() else {
         return false;
@@ -478,7 +482,7 @@ fn is_uncontested(disks: &BTreeMap<DataDirectoryId, PromiseReply>, index: Index,
         other_view > view || entry.committed && other_view == View::ZERO
     };
     corrupted_records().all(|record| record.digest == digest)
-        && !disks.values().flat_map(|answer| answer.entries.range(index..)).any(|(_, entry)| may_be_newer(entry))
+        && !disks.values().flat_map(|reply| reply.entries.range(index..)).any(|(_, entry)| may_be_newer(entry))
 }
 
 #[cfg(test)]
@@ -498,11 +502,11 @@ mod tests {
 
     /// Whether `others`, on a second disk, contest a batch that was accepted at index 1 in view 1.
     fn contests(others: &[PromiseEntry]) -> bool {
-        let answer = |entries: &[PromiseEntry]| PromiseReply {
+        let reply = |entries: &[PromiseEntry]| PromiseReply {
             entries: entries.iter().map(|entry| (entry.index, entry.clone())).collect(),
             ..PromiseReply::default()
         };
-        let disks = [(DataDirectoryId(1), answer(&[entry(1, view(1), false)])), (DataDirectoryId(2), answer(others))];
+        let disks = [(DataDirectoryId(1), reply(&[entry(1, view(1), false)])), (DataDirectoryId(2), reply(others))];
         !is_uncontested(&disks.into(), Index(1), Batch::noop().digest())
     }
 
@@ -511,10 +515,10 @@ mod tests {
         let log =
             |base, hashes: &[u64]| CommittedLog { base: Index(base), hashes: hashes.into(), ..Default::default() };
         for is_forked in [false, true] {
-            let own = CommittedLog { is_forked, ..log(0, &[0, 1, 2]) };
-            assert!(own.conflicts_with(&log(1, &[1, 7, 8])) && log(2, &[7]).conflicts_with(&own));
-            assert!(!own.conflicts_with(&log(1, &[1, 2, 3])));
-            assert_eq!(own.conflicts_with(&log(5, &[5])), is_forked);
+            let own_log = CommittedLog { is_forked, ..log(0, &[0, 1, 2]) };
+            assert!(own_log.conflicts_with(&log(1, &[1, 7, 8])) && log(2, &[7]).conflicts_with(&own_log));
+            assert!(!own_log.conflicts_with(&log(1, &[1, 2, 3])));
+            assert_eq!(own_log.conflicts_with(&log(5, &[5])), is_forked);
         }
         let after_gap = |digest| CommittedLog { digests: [(Index(9), Digest(digest))].into(), ..log(0, &[0]) };
         assert!(after_gap(1).conflicts_with(&after_gap(2)) && !after_gap(1).conflicts_with(&after_gap(1)));
@@ -533,11 +537,11 @@ mod tests {
             let unknown = Some(Unknown { view: View::ZERO, digest, committed });
             PromiseEntry { accepted: None, unknown, ..entry(1, View::ZERO, false) }
         };
-        let same = Batch::noop().digest();
-        let other = Digest(7);
+        let same_digest = Batch::noop().digest();
+        let other_digest = Digest(7);
         let fetched = || entry(2, View::ZERO, true);
-        assert!(contests(&[corrupted(other, false)]) && contests(&[corrupted(other, true)]));
-        assert!(!contests(&[corrupted(same, false)]) && contests(&[corrupted(same, false), fetched()]));
-        assert!(!contests(&[corrupted(same, true), fetched()]));
+        assert!(contests(&[corrupted(other_digest, false)]) && contests(&[corrupted(other_digest, true)]));
+        assert!(!contests(&[corrupted(same_digest, false)]) && contests(&[corrupted(same_digest, false), fetched()]));
+        assert!(!contests(&[corrupted(same_digest, true), fetched()]));
     }
 }

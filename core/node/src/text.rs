@@ -47,13 +47,13 @@ impl Display for NodeEvent {
             NodeEvent::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
             NodeEvent::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
             NodeEvent::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
-            NodeEvent::LinkRejected { peer, why } => write!(f, "LinkRejected {peer} {why:?}"),
-            NodeEvent::Ignored(why) => write!(f, "Ignored {why}"),
+            NodeEvent::LinkRejected { peer, why: reason } => write!(f, "LinkRejected {peer} {reason:?}"),
+            NodeEvent::Ignored(reason) => write!(f, "Ignored {reason}"),
             NodeEvent::PreVoteStarted { view } => write!(f, "PreVoteStarted {view}"),
             NodeEvent::Candidate { view } => write!(f, "Candidate {view}"),
             NodeEvent::Leading { view, recovered } => write!(f, "Leading {view} recovered={recovered}"),
             NodeEvent::WindowOpened { view, commit_index } => write!(f, "WindowOpened {view} commit={commit_index}"),
-            NodeEvent::SteppedDown { view, why } => write!(f, "SteppedDown {view} {why}"),
+            NodeEvent::SteppedDown { view, why: reason } => write!(f, "SteppedDown {view} {reason}"),
             NodeEvent::Promised { view } => write!(f, "Promised {view}"),
             NodeEvent::Proposed { view, index, digest, recovered } => {
                 write!(f, "Proposed {view} {index} {digest}")?;
@@ -61,7 +61,7 @@ impl Display for NodeEvent {
             }
             NodeEvent::Accepted { view, index, digest } => write!(f, "Accepted {view} {index} {digest}"),
             NodeEvent::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
-            NodeEvent::Committed { index, digest, how } => write!(f, "Committed {index} {digest} how={how}"),
+            NodeEvent::Committed { index, digest, how: source } => write!(f, "Committed {index} {digest} how={source}"),
             NodeEvent::Applied { index, digest, log_time, state_hash } => {
                 write!(f, "Applied {index} {digest} log_time={log_time} state={state_hash:016x}")
             }
@@ -101,11 +101,13 @@ impl Display for NodeEvent {
             NodeEvent::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             NodeEvent::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             NodeEvent::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
-            NodeEvent::Quarantined(why) => write!(f, "Quarantined: {why}"),
+            NodeEvent::Quarantined(reason) => write!(f, "Quarantined: {reason}"),
             NodeEvent::Resized { batch } => write!(f, "Resized {batch}"),
             NodeEvent::Timed { batch } => write!(f, "Timed {batch}"),
-            NodeEvent::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
-            NodeEvent::AuditedRead { caller, what } => write!(f, "AuditedRead {what} by {caller}"),
+            NodeEvent::Audit { index, caller, what: description } => {
+                write!(f, "Audit {index} {description} by {caller}")
+            }
+            NodeEvent::AuditedRead { caller, what: description } => write!(f, "AuditedRead {description} by {caller}"),
             NodeEvent::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
             NodeEvent::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
             NodeEvent::Slow { index, requests, queue, sync, consensus, .. } => {
@@ -119,8 +121,8 @@ impl<P: Display> Display for PeerMessage<P> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             PeerMessage::Hello(hello) => Display::fmt(hello, f),
-            PeerMessage::Refused { nonce, incarnation, why } => {
-                write!(f, "Refused nonce={nonce} incarnation={incarnation} {why:?}")
+            PeerMessage::Refused { nonce, incarnation, why: reason } => {
+                write!(f, "Refused nonce={nonce} incarnation={incarnation} {reason:?}")
             }
             PeerMessage::PreVote { view, .. } => write!(f, "PreVote {view}"),
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
@@ -169,7 +171,9 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "ChangeReply {}", Nonce(nonce))?;
                 flag(f, "refused", rejection.is_some())
             }
-            PeerMessage::Progress(seen) => write!(f, "Progress promised={} accepted={}", seen.promised, seen.accepted),
+            PeerMessage::Progress(progress) => {
+                write!(f, "Progress promised={} accepted={}", progress.promised, progress.accepted)
+            }
             PeerMessage::Forked(prefix) => write!(f, "Forked {}", prefix.index),
             PeerMessage::Challenge(start) => write!(f, "Challenge incarnation={}", start.incarnation),
             PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
@@ -240,7 +244,7 @@ impl Display for SnapshotMeta {
     }
 }
 
-/// The incarnation and counter by which an answer is matched to its request.
+/// The incarnation and counter by which a response is matched to its request.
 struct Nonce<'a>(&'a (Incarnation, u64));
 
 impl Display for Nonce<'_> {
@@ -476,7 +480,7 @@ impl Display for Output {
         match self {
             Output::Send { to, message } => write!(f, "-> {to} {message}"),
             Output::Reply { connection, response } => write!(f, "=> {connection} {response}"),
-            Output::Close { connection, why } => write!(f, "close {connection} {why:?}"),
+            Output::Close { connection, why: reason } => write!(f, "close {connection} {reason:?}"),
             Output::Disk { op, action } => write!(f, "{op} {action}"),
             Output::Event(node_event) => Display::fmt(node_event, f),
             Output::Fence(fault) => write!(f, "Fence: {fault}"),
@@ -504,7 +508,7 @@ impl Display for Input {
             Input::FileMissing { file } => write!(f, "{file} is missing"),
             Input::Shutdown => f.write_str("shutdown"),
             Input::Newcomer(hello) => write!(f, "newcomer {} incarnation={}", hello.node, hello.incarnation),
-            Input::Quarantine(Some(why)) => write!(f, "quarantine: {why}"),
+            Input::Quarantine(Some(reason)) => write!(f, "quarantine: {reason}"),
             Input::Quarantine(None) => f.write_str("end of quarantine"),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),

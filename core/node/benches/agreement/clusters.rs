@@ -18,10 +18,10 @@ const CONNECTION: ConnectionId = ConnectionId(1);
 
 fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
-    let draft =
+    let spec =
         ConfigurationSpec { members, window: IN_FLIGHT_MAX, session_ttl: Nanos::secs(3600), ..Default::default() };
     let options = Options { max_batch: batch_size, ..Options::default() };
-    NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
+    NodeConfig { node: NodeId(node), configuration: Configuration::new(spec).expect("the draft is valid"), options }
 }
 
 fn formatted_disk(node: u8, config: &NodeConfig) -> RamDisk {
@@ -229,7 +229,7 @@ impl NodeCluster {
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
-        // `run` ends the turns, so that requests share a batch, and batches share a sync.
+        // `run` decides when a loop iteration finishes, so that requests share a batch, and batches share a sync.
         cluster.defers_end_of_iteration = true;
         Self { cluster, session }
     }

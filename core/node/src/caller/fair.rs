@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item of a turn may go over this limit.
 const QUANTUM_BYTES: isize = 4 << 10;
-/// Beyond a limit, light users may still draw on a reserve of `limit / RESERVE_DIVISOR`. See [`has_capacity`].
+/// Once a limit is reached, tenants with little usage may still use a reserve of `limit / RESERVE_DIVISOR`. See
+/// [`has_capacity`].
 const RESERVE_DIVISOR: usize = 8;
 
 /// The unit of fairness: a user, or the IP address of an unauthenticated caller. See [`crate::CallerRef::tenant`].
@@ -67,7 +68,7 @@ impl Shares {
         self.total < limit || has_capacity(self.of(tenant), self.total, limit)
     }
 
-    /// `amount` must not be zero.
+    /// Adds `amount`, which must not be zero, to the tenant's usage.
     pub fn add(&mut self, tenant: Tenant, amount: usize) {
         *self.by_tenant.entry(tenant).or_default() += amount;
         self.total += amount;
@@ -122,18 +123,19 @@ impl TokenBuckets {
 /// keep their order. If the only tenant in the queue has just been served, its turn counts as over. So if a second
 /// tenant arrives at that point, the second tenant is served first.
 ///
-/// Each tenant with items has its own queue, called a *lane*. Invariants: `turns` lists each lane's tenant exactly
-/// once, the first tenant in `turns` has credit, and no lane is empty.
+/// Each tenant with items has its own [`TenantQueue`]. Invariants: `turns` lists the tenant of each such queue exactly
+/// once, the first tenant in `turns` has credit, and no tenant's queue is empty.
 #[derive(Clone, Debug)]
 pub struct FairQueue<T> {
     queues: BTreeMap<Tenant, TenantQueue<T>>,
+    /// The tenants in the order in which they will be served.
     turns: VecDeque<Tenant>,
-    /// Whether a new lane may go ahead of the only existing lane. True if the lane that was served last still had items
-    /// afterwards, and no lane has been created since.
+    /// Whether a new tenant may go ahead of the only existing tenant. True if the tenant that was served last still had
+    /// items afterwards, and no tenant's queue has been created since.
     may_overtake: bool,
     len: usize,
     bytes: usize,
-    /// An empty buffer, kept so that the next lane can reuse its allocation.
+    /// An empty buffer, kept so that the next tenant's queue can reuse its allocation.
     spare: VecDeque<(usize, T)>,
 }
 
@@ -174,7 +176,7 @@ impl<T> FairQueue<T> {
 
     /// The number of a tenant's items, and their total size in bytes.
     pub fn usage(&self, tenant: Tenant) -> (usize, usize) {
-        self.queues.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
+        self.queues.get(&tenant).map_or((0, 0), |queue| (queue.items.len(), queue.bytes))
     }
 
     /// Suppose that `tenant` adds an item of `item_bytes`, and nothing else arrives. Returns a conservative estimate of
@@ -185,7 +187,7 @@ impl<T> FairQueue<T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.queues.values().flat_map(|lane| lane.items.iter().map(|(_, item)| item))
+        self.queues.values().flat_map(|queue| queue.items.iter().map(|(_, item)| item))
     }
 
     /// The next item to be dequeued.
@@ -201,7 +203,7 @@ impl<T> FairQueue<T> {
 
     /// The first item of each tenant.
     pub fn fronts(&self) -> impl Iterator<Item = &T> {
-        self.queues.values().map(|lane| &lane.items[0].1)
+        self.queues.values().map(|queue| &queue.items[0].1)
     }
 
     /// The last item of the tenant whose turn comes last.
@@ -211,9 +213,9 @@ impl<T> FairQueue<T> {
 
     /// Finds an item by binary search. Each tenant's items must be sorted by `key_of`.
     pub fn find_mut<K: Ord>(&mut self, key: &K, key_of: impl Fn(&T) -> K) -> Option<&mut T> {
-        self.queues.values_mut().find_map(|lane| {
-            let position = lane.items.binary_search_by_key(key, |(_, item)| key_of(item)).ok()?;
-            Some(&mut lane.items[position].1)
+        self.queues.values_mut().find_map(|queue| {
+            let position = queue.items.binary_search_by_key(key, |(_, item)| key_of(item)).ok()?;
+            Some(&mut queue.items[position].1)
         })
     }
 
@@ -227,11 +229,11 @@ impl<T> FairQueue<T> {
         self.account_for_item(tenant, bytes).push_front((bytes, item));
     }
 
-    /// Adds one item of `bytes` to the totals, and creates the tenant's lane if necessary. Returns the lane's items,
+    /// Adds one item of `bytes` to the totals, and creates the tenant's queue if necessary. Returns the tenant's items,
     /// into which the caller must insert the new item.
     #[inline]
     fn account_for_item(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
-        let lane = self.queues.entry(tenant).or_insert_with(|| {
+        let queue = self.queues.entry(tenant).or_insert_with(|| {
             if core::mem::take(&mut self.may_overtake) && self.turns.len() == 1 {
                 self.turns.push_front(tenant);
             } else {
@@ -239,10 +241,10 @@ impl<T> FairQueue<T> {
             }
             TenantQueue { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
         });
-        self.len = self.len + 1;
-        self.bytes = self.bytes + bytes;
-        lane.bytes = lane.bytes + bytes;
-        &mut lane.items
+        self.len += 1;
+        self.bytes += bytes;
+        queue.bytes += bytes;
+        &mut queue.items
     }
 
     pub fn pop_front(&mut self) -> Option<T> {
@@ -252,18 +254,18 @@ impl<T> FairQueue<T> {
     #[inline]
     pub fn pop_front_if(&mut self, predicate: impl FnOnce(&T) -> bool) -> Option<T> {
         let tenant = *self.turns.front()?;
-        let lane = self.queues.get_mut(&tenant)?;
-        let (bytes, item) = lane.items.pop_front_if(|(_, item)| predicate(item))?;
-        self.len = self.len - 1;
-        self.bytes = self.bytes - bytes;
-        lane.bytes = lane.bytes - bytes;
-        lane.credit -= bytes.cast_signed();
-        self.may_overtake = !lane.items.is_empty();
-        if lane.items.is_empty() {
-            self.spare = core::mem::take(&mut lane.items);
+        let queue = self.queues.get_mut(&tenant)?;
+        let (bytes, item) = queue.items.pop_front_if(|(_, item)| predicate(item))?;
+        self.len -= 1;
+        self.bytes -= bytes;
+        queue.bytes -= bytes;
+        queue.credit -= bytes.cast_signed();
+        self.may_overtake = !queue.items.is_empty();
+        if queue.items.is_empty() {
+            self.spare = core::mem::take(&mut queue.items);
             self.queues.remove(&tenant);
             self.turns.pop_front();
-        } else if lane.credit > 0 {
+        } else if queue.credit > 0 {
             return Some(item);
         }
         self.find_next_turn();
@@ -272,34 +274,36 @@ impl<T> FairQueue<T> {
 
     /// Charges a tenant for extra work on a dequeued item, which reduces the tenant's credit for later turns.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
-        if let Some(lane) = self.queues.get_mut(&tenant) {
-            lane.credit -= bytes.cast_signed();
+        if let Some(queue) = self.queues.get_mut(&tenant) {
+            queue.credit -= bytes.cast_signed();
             self.find_next_turn();
         }
     }
 
+    /// Rotates `turns` until the first tenant has credit. Each tenant that is passed over gets a new quantum. A
+    /// tenant's debt is forgiven if no other tenant is waiting.
     fn find_next_turn(&mut self) {
         let is_alone = self.turns.len() == 1;
-        while let Some(lane) = self.turns.front().and_then(|first| self.queues.get_mut(first))
-            && lane.credit <= 0
+        while let Some(queue) = self.turns.front().and_then(|first| self.queues.get_mut(first))
+            && queue.credit <= 0
         {
-            lane.credit = QUANTUM_BYTES + if is_alone { 0 } else { lane.credit };
+            queue.credit = QUANTUM_BYTES + if is_alone { 0 } else { queue.credit };
             self.turns.rotate_left(1);
         }
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        self.queues.retain(|_, lane| {
-            lane.items.retain(|(bytes, item)| {
-                let stays = keep(item);
-                if !stays {
-                    self.len = self.len - 1;
-                    self.bytes = self.bytes - bytes;
-                    lane.bytes = lane.bytes - bytes;
+        self.queues.retain(|_, queue| {
+            queue.items.retain(|(bytes, item)| {
+                let is_kept = keep(item);
+                if !is_kept {
+                    self.len -= 1;
+                    self.bytes -= bytes;
+                    queue.bytes -= bytes;
                 }
-                stays
+                is_kept
             });
-            !lane.items.is_empty()
+            !queue.items.is_empty()
         });
         self.turns.retain(|tenant| self.queues.contains_key(tenant));
         self.find_next_turn();
@@ -307,11 +311,11 @@ impl<T> FairQueue<T> {
 
     /// Checks the cached totals, and that each item's recorded size matches `bytes_of`.
     pub fn audit(&self, bytes_of: impl Fn(&T) -> usize) -> AuditResult {
-        for lane in self.queues.values() {
-            let bytes = lane.items.iter().map(|(_, item)| bytes_of(item)).sum();
-            audit::compare("queued bytes of a tenant", lane.bytes, bytes)?;
+        for queue in self.queues.values() {
+            let bytes = queue.items.iter().map(|(_, item)| bytes_of(item)).sum();
+            audit::compare("queued bytes of a tenant", queue.bytes, bytes)?;
         }
-        let bytes = self.queues.values().map(|lane| lane.bytes).sum();
+        let bytes = self.queues.values().map(|queue| queue.bytes).sum();
         audit::compare("sums of a fair queue", (self.len, self.bytes), (self.iter().count(), bytes))?;
         audit::compare("turns of a fair queue", self.turns.len(), self.queues.len())
     }
@@ -332,7 +336,7 @@ mod tests {
         (0..1000).for_each(|number| queue.push_back(OTHER, 1 << 10, (OTHER, number)));
         assert_eq!(queue.bytes_until_dequeued(Tenant(3), 10), 30);
         let dequeued: Vec<_> = (0..650).filter_map(|_| queue.pop_front()).collect();
-        let numbers = |tenant| dequeued.iter().filter(move |it| it.0 == tenant).map(|it| it.1);
+        let numbers = |tenant| dequeued.iter().filter(move |item| item.0 == tenant).map(|item| item.1);
         assert!(numbers(FLOOD).eq(0..10) && numbers(OTHER).eq(0..640));
         queue.retain(|(tenant, _)| *tenant == FLOOD);
         queue.audit(|_| 1 << 16).unwrap();
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn flooding_tenants_leave_room_for_others_within_a_bounded_total() {
+    fn flooding_tenants_leave_capacity_for_others_within_a_bounded_total() {
         let mut shares = Shares::default();
         let mut fill = |tenant| {
             while shares.has_capacity(Tenant(tenant), 1024) {

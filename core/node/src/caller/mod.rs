@@ -60,7 +60,9 @@ const RELAYED: u8 = 8;
 /// A user name with its password. The `Debug` output omits the password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
+    /// The name of the user.
     pub user: String,
+    /// The user's password, in plain text.
     pub password: String,
 }
 
@@ -122,6 +124,7 @@ impl Caller {
         self.with_principal(&[&[REJECTED]])
     }
 
+    /// Checks that `user` is a valid user name: at most [`Caller::USER_MAX`] bytes, without control characters.
     pub fn check_user(user: &str) -> Result<(), UserNameError> {
         if user.len() > Self::USER_MAX || user.contains(char::is_control) { Err(UserNameError) } else { Ok(()) }
     }
@@ -190,8 +193,8 @@ impl<'a> CallerRef<'a> {
     /// The tenant that this caller's requests count against: the user if authenticated, or else the IP address.
     #[inline]
     pub fn tenant(self) -> Tenant {
-        let of_address = || self.address().map(|address| Tenant::of_address(address.ip()));
-        self.user().map(Tenant::of_user).or_else(of_address).unwrap_or_default()
+        let address_tenant = || self.address().map(|address| Tenant::of_address(address.ip()));
+        self.user().map(Tenant::of_user).or_else(address_tenant).unwrap_or_default()
     }
 
     /// A hash of all parts except the port, so it is the same for all connections of a program. `None` for a caller
@@ -273,6 +276,7 @@ impl<'a> CallerRef<'a> {
         self.0
     }
 
+    /// The encoded address, principal and program. A part that is missing or malformed is empty.
     fn parts(self) -> [&'a [u8]; 3] {
         let split = |bytes: &'a [u8]| {
             let (length, rest) = bytes.split_first()?;

@@ -1,5 +1,5 @@
-//! Authorization types: required rights and denial reasons. The [service](crate::service::Permissions::authorize) makes the
-//! decisions.
+//! Authorization types: required permissions and denial reasons. The [service](crate::service::Permissions::authorize)
+//! makes the decisions.
 
 use alloc::boxed::Box;
 use core::num::NonZeroU32;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 /// rather than its payload.
 pub(crate) const USE_OF_SESSION: &str = "use of a session";
 
-/// A right that does not depend on keys.
+/// A permission that does not depend on keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ClusterPermission {
-    /// Every known user has this right.
+    /// Every known user has this permission.
     User,
     /// Read reports and metrics.
     Monitor,
@@ -20,7 +20,7 @@ pub enum ClusterPermission {
     Backup,
     /// Change the membership, the settings and the leader. Implies [`ClusterPermission::Monitor`].
     Operate,
-    /// Implies all other rights.
+    /// Implies all other permissions.
     Root,
 }
 
@@ -30,7 +30,7 @@ pub enum Action<'a> {
     /// A read or a write.
     Request(&'a [u8]),
     Watch(&'a [u8]),
-    /// An action that does not depend on keys, and needs this right.
+    /// An action that does not depend on keys, and needs this permission.
     Use(ClusterPermission),
 }
 
@@ -43,21 +43,23 @@ pub enum Denial {
     /// The password or token is wrong, or no longer valid.
     #[error("the user name, password or token is wrong, or no longer valid")]
     Credentials,
-    /// The caller may not do this.
+    /// The caller lacks the permission for this request.
     #[error("permission denied")]
     Forbidden,
-    /// The same, with a sentence that names the missing right. The caller sees it, so its keys come from the request,
-    /// and never from the state.
+    /// Like [`Denial::Forbidden`], with a sentence that names the missing permission. The caller sees that sentence, so
+    /// the keys in it come from the request, and never from the stored data.
     #[error("permission denied: {0}")]
     ForbiddenBecause(Box<str>),
 }
 
 impl Denial {
-    /// This denial without its reason.
+    /// This denial without its reason: [`Denial::ForbiddenBecause`] becomes [`Denial::Forbidden`], and other denials
+    /// stay as they are.
     pub fn kind(&self) -> Self {
         if self.reason().is_some() { Self::Forbidden } else { self.clone() }
     }
 
+    /// The sentence that names the missing permission, if this is a [`Denial::ForbiddenBecause`].
     pub fn reason(&self) -> Option<&str> {
         if let Self::ForbiddenBecause(reason) = self { Some(reason) } else { None }
     }
@@ -85,10 +87,10 @@ pub struct UserLimits {
 
 /// The authorization that a native request requires, and when it is checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
+pub enum RequiredAuthorization {
     /// No authentication. The request only affects its own connection, or asks for the members' addresses.
     Nothing,
-    /// The member checks this right against its local state when the request arrives.
+    /// The member checks this permission against its local state when the request arrives.
     Permission(ClusterPermission),
     /// Checked at execution time, based on the request's payload or session.
     OnExecution,

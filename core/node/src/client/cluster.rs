@@ -1,4 +1,4 @@
-//! Identifies the client's cluster from the answers of the *given* endpoints, which are those that the user supplied.
+//! Identifies the client's cluster from the responses of the *given* endpoints, which are those that the user supplied.
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
 //! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other
@@ -6,23 +6,24 @@
 //! client never switches to another.
 //!
 //! # The rules
-//! A cluster *accounts for* a given endpoint if the cluster answers there, or lists exactly this address for one of its
-//! members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an
-//! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
-//! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
-//! 2. Otherwise, a cluster is chosen if it answers at more than half of the given endpoints, and a *quorum* of its
-//!    members answers. Here, a quorum means enough members to commit a write, and at least two. This rule helps a
+//! A cluster *accounts for* a given endpoint if the cluster responds there, or lists exactly this address for one of
+//! its members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so
+//! an address that is not listed does not prove that the endpoint belongs to another cluster. The rules apply in this
+//! order:
+//! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first response decides.
+//! 2. Otherwise, a cluster is chosen if it responds at more than half of the given endpoints, and a *quorum* of its
+//!    members responds. Here, a quorum means enough members to commit a write, and at least two. This rule helps a
 //!    client whose given addresses differ from those that the cluster lists: that client need not wait for a member
 //!    that hangs.
-//! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
-//!    A cluster is then *plausible* if the endpoints that it does not account for could all be members that are down:
-//!    those endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if a
-//!    quorum of its members answers. The plausible cluster that accounts for the most endpoints is chosen. In a tie, no
-//!    cluster is chosen.
+//! 3. Otherwise the client waits until every given endpoint has responded, failed to connect, or timed out. A cluster
+//!    is then *plausible* if the endpoints that it does not account for could all be members that are down: those
+//!    endpoints must not outnumber the failures that the cluster tolerates. A cluster is also plausible if a quorum of
+//!    its members responds. The plausible cluster that accounts for the most endpoints is chosen. In a tie, no cluster
+//!    is chosen.
 //!
-//! For example, suppose that three endpoints are given: two are down, and a foreign cluster with one member answers at
-//! the third. That cluster is not chosen, because it tolerates no failure. In contrast, if a quorum of one cluster
-//! answers and no other cluster does, then that cluster is chosen, whatever addresses it lists for its members.
+//! For example, suppose that three endpoints are given: two are down, and an unrelated cluster with one member responds
+//! at the third. That cluster is not chosen, because it tolerates no failure. In contrast, if a quorum of one cluster
+//! responds and no other cluster does, then that cluster is chosen, whatever addresses it lists for its members.
 
 use crate::{
     ids::{ClusterId, NodeId},
@@ -38,17 +39,17 @@ use alloc::{
 /// Maximum number of endpoints remembered as belonging to other clusters.
 const FOREIGN_ENDPOINTS_MAX: usize = 64;
 
-/// The client's cluster, or the answers collected until it is known.
+/// The client's cluster, or the responses collected until it is known.
 #[derive(Clone, Debug)]
 pub struct ClusterChoice {
     /// The client's cluster. Once set, it never changes.
     chosen: Option<ClusterId>,
-    /// The address of a given endpoint at which the chosen cluster has answered. Kept until the client takes it to
+    /// The address of a given endpoint at which the chosen cluster has responded. Kept until the client takes it to
     /// connect there.
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
-    /// Endpoints whose latest answer came from another cluster; at most [`FOREIGN_ENDPOINTS_MAX`].
+    /// Endpoints whose latest response came from another cluster; at most [`FOREIGN_ENDPOINTS_MAX`].
     foreign_endpoints: BTreeMap<String, ClusterId>,
 }
 
@@ -58,11 +59,12 @@ struct GivenEndpoint {
     response: Response,
 }
 
+/// What the query of a given endpoint has revealed.
 #[derive(Clone, Debug)]
 enum Response {
     /// The endpoint has not been queried yet.
-    Unsolicited,
-    /// The endpoint could not be reached, or did not answer in time.
+    NotQueried,
+    /// The endpoint could not be reached, or did not respond in time.
     Silent,
     /// The endpoint's cluster is not bootstrapped yet.
     NotBootstrapped,
@@ -77,16 +79,16 @@ enum Response {
 /// The evidence for one cluster.
 struct Evidence {
     cluster: ClusterInfo,
-    /// Number of given endpoints at which the cluster answers.
-    answering_endpoints: usize,
-    /// The members that answer at those endpoints.
+    /// Number of given endpoints at which the cluster responds.
+    responding_endpoints: usize,
+    /// The members that respond at those endpoints.
     responders: BTreeSet<NodeId>,
     /// Number of given endpoints that the cluster accounts for.
     accounted_endpoints: usize,
 }
 
 impl Evidence {
-    /// Whether at least two members answer, and they are enough to commit a write.
+    /// Whether at least two members respond, and they are enough to commit a write.
     fn has_quorum(&self) -> bool {
         self.responders.len() >= usize::from(self.cluster.quorum).max(2)
     }
@@ -98,7 +100,7 @@ impl ClusterChoice {
         let mut given: Vec<GivenEndpoint> = Vec::new();
         for address in addresses {
             if given.iter().all(|known| known.address != *address) {
-                given.push(GivenEndpoint { address: address.clone(), response: Response::Unsolicited });
+                given.push(GivenEndpoint { address: address.clone(), response: Response::NotQueried });
             }
         }
         Self { chosen: None, chosen_address: None, given, foreign_endpoints: BTreeMap::new() }
@@ -125,7 +127,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Records that a member has answered at this address. `cluster` is `None` if its cluster is not bootstrapped yet.
+    /// Records that a member has responded at this address. `cluster` is `None` if its cluster is not bootstrapped yet.
     pub fn record_response(
         &mut self,
         address: &str,
@@ -150,19 +152,20 @@ impl ClusterChoice {
         }
     }
 
-    /// Records that no member has answered at this address. If a member has answered there before, that answer is kept.
+    /// Records that no member has responded at this address. If a member has responded there before, that response is
+    /// kept.
     pub fn record_silence(&mut self, address: &str) {
-        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unsolicited)) {
+        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::NotQueried)) {
             self.record_and_decide(address, Response::Silent);
         }
     }
 
     /// Whether any given endpoint is still to be queried.
     pub(super) fn has_unqueried_endpoints(&self) -> bool {
-        self.given.iter().any(|given| matches!(given.response, Response::Unsolicited))
+        self.given.iter().any(|given| matches!(given.response, Response::NotQueried))
     }
 
-    /// A given endpoint at which the chosen cluster has answered. Only the first call after the choice returns it.
+    /// A given endpoint at which the chosen cluster has responded. Only the first call after the choice returns it.
     pub(super) fn take_chosen_address(&mut self) -> Option<String> {
         self.chosen_address.take()
     }
@@ -181,7 +184,7 @@ impl ClusterChoice {
         let total = self.given.len();
         let candidates = self.collect_evidence();
         let is_decisive = |evidence: &&Evidence| {
-            evidence.accounted_endpoints == total || evidence.answering_endpoints * 2 > total && evidence.has_quorum()
+            evidence.accounted_endpoints == total || evidence.responding_endpoints * 2 > total && evidence.has_quorum()
         };
         if let Some(evidence) = candidates.iter().find(is_decisive) {
             return Some(evidence.cluster.id);
@@ -196,10 +199,12 @@ impl ClusterChoice {
         let plausible: Vec<&Evidence> = candidates.iter().filter(is_plausible).collect();
         let max_accounted = plausible.iter().map(|evidence| evidence.accounted_endpoints).max()?;
         let mut best = plausible.into_iter().filter(|evidence| evidence.accounted_endpoints == max_accounted);
-        best.next().filter(|_| best.next().is_none()).map(|evidence| evidence.cluster.id)
+        let winner = best.next()?;
+        let is_tie = best.next().is_some();
+        if is_tie { None } else { Some(winner.cluster.id) }
     }
 
-    /// The evidence for each cluster that has answered, in the order of the endpoints.
+    /// The evidence for each cluster that has responded, in the order of the endpoints.
     fn collect_evidence(&self) -> Vec<Evidence> {
         let mut candidates: Vec<Evidence> = Vec::new();
         for given in &self.given {
@@ -208,13 +213,13 @@ impl ClusterChoice {
                 continue;
             }
             let mut accounted_positions = BTreeSet::new();
-            let mut answering_endpoints = 0;
+            let mut responding_endpoints = 0;
             let mut responders = BTreeSet::new();
             for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
                 if let Response::Member { node, cluster: reported, listed_positions } = response
                     && reported.id == cluster.id
                 {
-                    answering_endpoints += 1;
+                    responding_endpoints += 1;
                     responders.insert(*node);
                     accounted_positions.insert(position);
                     accounted_positions.extend(listed_positions);
@@ -222,7 +227,7 @@ impl ClusterChoice {
             }
             candidates.push(Evidence {
                 cluster: *cluster,
-                answering_endpoints,
+                responding_endpoints,
                 responders,
                 accounted_endpoints: accounted_positions.len(),
             });
@@ -230,8 +235,8 @@ impl ClusterChoice {
         candidates
     }
 
-    /// Explains why no request was sent although some endpoints answer, and suggests a remedy. `None` if the answers of
-    /// those endpoints are not the cause.
+    /// Explains why no request was sent although some endpoints respond, and suggests a remedy. `None` if the responses
+    /// of those endpoints are not the cause.
     pub fn explain_failure(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let foreign_endpoints: Vec<String> = self
@@ -265,7 +270,7 @@ impl GivenEndpoint {
     fn describe(&self) -> String {
         let address = &self.address;
         match &self.response {
-            Response::Unsolicited => format!("{address} was not asked in time"),
+            Response::NotQueried => format!("{address} was not asked in time"),
             Response::Silent => format!("{address} does not answer"),
             Response::NotBootstrapped => format!("{address} belongs to no cluster yet, or is in quarantine"),
             Response::Member { cluster: ClusterInfo { id, members, .. }, .. } => {

@@ -59,9 +59,9 @@ impl From<Access> for ExecutionMode {
 /// An event that the driver reports to the client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClientInput {
-    /// Execute this operation. It is answered by exactly one [`ClientOutput::Complete`], by `deadline` at the latest.
+    /// Execute this operation. Exactly one [`ClientOutput::Complete`] follows, by `deadline` at the latest.
     Submit {
-        /// Identifies the operation in the answer.
+        /// Identifies the operation in [`ClientOutput::Complete`].
         operation: OperationId,
         execution_mode: ExecutionMode,
         /// The original caller, if the client is a proxy inside a member's process. A remote client passes an anonymous
@@ -78,9 +78,9 @@ pub enum ClientInput {
     Connected { endpoint: EndpointId },
     /// A connection broke or could not be made. Not reported for connections that the client itself closed.
     Disconnected { endpoint: EndpointId },
-    /// An answer arrived on the current connection. The driver must discard answers on earlier connections.
+    /// A response arrived on the current connection. The driver must discard responses on earlier connections.
     Received { endpoint: EndpointId, response: ClientResponse },
-    /// Part of an answer has arrived on the current connection, so the node is not silent.
+    /// Part of a response has arrived on the current connection, so the node is not silent.
     Receiving { endpoint: EndpointId },
     /// Watch keys. [`ClientOutput::Events`] follow until [`ClientInput::Unwatch`] or [`ClientOutput::WatchEnded`],
     /// without gaps or duplicates even when connections and members fail.
@@ -93,11 +93,11 @@ pub enum ClientInput {
     },
     /// The application has consumed this many bytes of a watch's events, so the client may ask for more.
     Consumed { watch: WatchId, bytes: usize },
-    /// End a watch. No further output is produced for it.
+    /// Cancel a watch. No further output is produced for it.
     Unwatch { watch: WatchId },
     /// The time returned by [`super::Client::deadline`] has come.
     Wake,
-    /// Accept no new operations, complete the current ones, end the session, and disconnect. Ends with
+    /// Accept no new operations, complete the current ones, close the session, and disconnect. The last output is
     /// [`ClientOutput::Closed`].
     Close {
         /// When to abandon incomplete operations.
@@ -118,7 +118,7 @@ pub enum ClientOutput {
     /// one whose member has moved. A node has reported the address, and there is no guarantee that a member listens
     /// there. The client has only checked that the address is short and printable: see [`crate::message::is_address`].
     Learned { endpoint: EndpointId, address: String },
-    /// An operation has ended.
+    /// An operation has completed.
     Complete { operation: OperationId, outcome: Outcome },
     /// Events of a watch, in order. All events of one revision are in one output.
     Events {
@@ -132,7 +132,7 @@ pub enum ClientOutput {
     WatchEnded { watch: WatchId, why: WatchEnd },
     /// A trace event. No behaviour depends on it.
     Event(ClientEvent),
-    /// The client is closed. From now on it only refuses new operations.
+    /// The client is closed. From now on it rejects every new operation.
     Closed,
 }
 
@@ -140,7 +140,7 @@ pub enum ClientOutput {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The operation was executed exactly once. A read saw a state that was current at some time between submission and
-    /// answer.
+    /// response.
     Done {
         /// The revision of the operation's change, or of the state that the operation read.
         revision: Revision,
@@ -171,22 +171,22 @@ impl fmt::Display for WatchEnd {
     }
 }
 
-/// The reason why an operation was not executed.
+/// The reason why an operation was not executed and never will be. It is safe to submit the operation again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WhyNotDone {
     /// Too many operations are outstanding in this client.
     QueueFull {
-        /// The maximum number of operations.
+        /// The maximum number of outstanding operations: [`ClientOptions::operations_max`].
         limit: usize,
     },
-    /// The request itself was refused.
+    /// The request itself was rejected, for example because it is invalid or too large.
     Refused(Rejection),
-    /// No node accepted the request in time.
+    /// No node accepted the request before the operation's deadline.
     Deadline {
-        /// The last refusal, if any node answered.
+        /// The last rejection, if any node responded.
         last: Option<Rejection>,
     },
-    /// Members answered, but none of them is known to belong to the client's cluster, so no request was sent. The text
+    /// Members responded, but none of them is known to belong to the client's cluster, so no request was sent. The text
     /// lists the cluster of each endpoint, and suggests a remedy.
     OtherCluster(String),
     /// The client was closing.
@@ -201,29 +201,30 @@ impl fmt::Display for WhyNotDone {
             }
             WhyNotDone::Refused(rejection) => rejection.fmt(f),
             WhyNotDone::Deadline { last: None } => f.write_str("no member answered in time"),
-            // The text of this refusal says that the outcome is unknown, which is true only of a write.
+            // The text of this rejection says that the outcome is unknown, which is true only of a write.
             WhyNotDone::Deadline { last: Some(Rejection::Deposed { .. }) } => {
                 f.write_str("no member accepted it in time; the leader stepped down")
             }
             WhyNotDone::Deadline { last: Some(rejection) } => {
                 write!(f, "no member accepted it in time; last refusal: {rejection}")
             }
-            WhyNotDone::OtherCluster(why) => f.write_str(why),
+            WhyNotDone::OtherCluster(explanation) => f.write_str(explanation),
             WhyNotDone::Closed => f.write_str("the client is closing"),
         }
     }
 }
 
-/// The reason why an outcome is unknown.
+/// The reason why the outcome of a write is unknown. The write may have been executed, or may still be, but at most
+/// once.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WhyUnknown {
-    /// The request was sent, and no answer came in time.
+    /// The request was sent, and no response came before the operation's deadline.
     #[error("it was sent, but no answer came in time")]
     Deadline,
-    /// The session expired before an answer came.
+    /// The session expired before a response came.
     #[error("it was sent, but the session expired before an answer came")]
     Expired,
-    /// The last attempt was refused, but an earlier one may have been executed.
+    /// The last attempt was rejected, but an earlier one may have been executed.
     #[error("an earlier attempt may have taken effect; the last one was refused: {0}")]
     Refused(Rejection),
 }
@@ -233,7 +234,7 @@ pub enum WhyUnknown {
 pub enum ClientEvent {
     /// An endpoint has reported which member of the client's cluster it is.
     Identified { endpoint: EndpointId, node: NodeId },
-    /// A member of another cluster has answered at an endpoint. The client closes the connection.
+    /// A member of another cluster has responded at an endpoint. The client closes the connection.
     OtherCluster { endpoint: EndpointId, cluster: ClusterId },
     /// Further attempts go to another endpoint.
     Moved {
@@ -241,7 +242,7 @@ pub enum ClientEvent {
         /// Whether the client follows a redirect to the leader's endpoint.
         redirected: bool,
     },
-    /// An attempt counts as lost, because no answer came in time.
+    /// An attempt counts as lost, because no response came in time.
     TimedOut { endpoint: EndpointId },
     /// An operation was sent again.
     Retried {
@@ -249,10 +250,10 @@ pub enum ClientEvent {
         /// Number of attempts so far.
         attempt: u32,
     },
-    /// A session is open, or the client has taken the offer of one.
+    /// A session was registered, or the client has taken a session id that a member offered.
     Registered { session: SessionId },
-    /// The client has stopped using a session. Either the session has expired, or the cluster last answered in it so
-    /// long ago that the session might expire during a write.
+    /// The client has stopped using a session. Either the session has expired, or the last response in the session is
+    /// so old that the session might expire during a write.
     GaveUpSession {
         session: SessionId,
         /// Whether a node reported that the session has expired.
@@ -267,9 +268,9 @@ pub enum ClientEvent {
 pub enum IgnoredResponse {
     /// The input does not fit the connection's state: the connection is not up, or is reported as up twice.
     NotConnected,
-    /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
+    /// The response matches no pending request: it is late, a duplicate, or unsolicited.
     Unsolicited,
-    /// The answer refuses an attempt that the client has already abandoned, so it does not decide the outcome.
+    /// The response rejects an attempt that the client has already abandoned, so it does not decide the outcome.
     AbandonedAttempt,
     /// The address of a member is invalid, or the client already has the maximum number of addresses.
     BadAddress,
@@ -278,39 +279,41 @@ pub enum IgnoredResponse {
 /// The options of a client. [`ClientOptions::check`] validates them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientOptions {
-    /// How long the client waits for a connection or an answer before it tries another endpoint. It waits longer if the
-    /// node reports progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this
-    /// value.
+    /// How long the client waits for a connection or a response before it tries another endpoint. It waits longer if
+    /// the node reports progress. For an endpoint that does not respond in time, the timeout grows to at most 8 times
+    /// this value. The default is 1 s.
     pub try_timeout: Nanos,
     /// How long the client waits for a connection before it tries the other endpoints as well, and takes the first that
-    /// answers. Once connected, a member gets five times as long to identify itself. With [`Nanos::FOREVER`], the client
-    /// tries one endpoint at a time, and backs off after each failure.
+    /// responds. Once connected, a member gets five times as long to identify itself. With [`Nanos::FOREVER`], the
+    /// client tries one endpoint at a time, and backs off after each failure. The default is 50 ms.
     pub race_after: Nanos,
     /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
-    /// being elected.
+    /// being elected. The default is 10 ms.
     pub backoff_min: Nanos,
-    /// The longest backoff between two attempts.
+    /// The longest backoff between two attempts. The default is 500 ms.
     pub backoff_max: Nanos,
-    /// Maximum number of writes in flight, apart from refreshes of leases. At most 64, because the cluster keeps that
-    /// many replies for each session.
+    /// Maximum number of writes in flight, apart from refreshes of leases. At most 64, which is also the default,
+    /// because the cluster keeps that many replies for each session.
     pub in_flight_max: usize,
-    /// Maximum number of outstanding operations, including those that wait to be sent. Further ones are refused.
+    /// Maximum number of outstanding operations, including those that wait to be sent. Further ones fail with
+    /// [`WhyNotDone::QueueFull`]. The default is 4,096.
     pub operations_max: usize,
-    /// Largest request in bytes. Larger ones are refused before anything is sent. A member may have a lower limit.
+    /// Largest request in bytes. Larger ones are rejected before anything is sent. A member may have a lower limit. The
+    /// default is 10.5 MiB.
     pub payload_max: usize,
     /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of a
-    /// single revision may exceed this limit.
+    /// single revision may exceed this limit. The default is 1 MiB.
     pub watch_credit: u32,
-    /// The client sends a keep-alive when this percentage of the session's TTL has passed without an answer. With
-    /// `takes_offers`, it does so only while overload delays its writes.
+    /// The client sends a keep-alive when this percentage of the session's TTL has passed without a response. With
+    /// `takes_offers`, it does so only while overload delays its writes. From 1 to 50; the default is 33.
     pub keep_alive_percent: u8,
-    /// Whether the first write opens the session that a member has offered. Otherwise it waits for a registration,
-    /// which takes a commit of its own.
+    /// Whether the first write opens a session with an id that a member has offered, which is the default. Otherwise
+    /// the first write waits for the registration of a session, which takes a commit of its own.
     pub takes_offers: bool,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.
     pub program: String,
-    /// The credentials with which the driver logs in on each connection.
+    /// The credentials with which the client logs in on each connection.
     pub credentials: Option<Credentials>,
 }
 
@@ -339,6 +342,9 @@ pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {
     /// Checks every value against its bounds.
+    ///
+    /// # Errors
+    /// Returns the name of the first option that is out of bounds, and the rule that it violates.
     pub fn check(&self) -> Result<(), OptionError> {
         let rules = [
             ("try_timeout", self.try_timeout > Nanos::ZERO, "must be longer than zero"),
@@ -356,7 +362,7 @@ impl ClientOptions {
             ),
         ];
         match rules.into_iter().find(|(_, is_valid, _)| !is_valid) {
-            Some((name, _, why)) => Err(OptionError { name, why }),
+            Some((name, _, requirement)) => Err(OptionError { name, why: requirement }),
             None => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! The client's connections: which endpoints are up, which member answers there, and where the next attempt goes.
+//! The client's connections: which endpoints are up, which member responds at each, and where the next attempt goes.
 
 use super::{EndpointId, operations::Tag};
 use crate::{
@@ -14,7 +14,7 @@ const TIMEOUT_FACTOR_MAX: u64 = 8;
 /// Maximum number of learned endpoints, which is the maximum size of a cluster.
 const LEARNED_ENDPOINTS_MAX: usize = MEMBERS_MAX;
 
-/// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
+/// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is tried.
 const REDIRECTS_MAX: u32 = 2;
 /// If a member seems to have been removed, its endpoint is visited only once in this many laps of the ring.
 const UNLISTED_VISIT_LAPS: u32 = 4;
@@ -46,7 +46,7 @@ pub(super) struct Links {
     redirects: u32,
     /// Number of completed laps of the ring.
     laps: u32,
-    /// Number of connections that broke or could not be made since a node last answered.
+    /// Number of connections that broke or could not be made since a node last responded.
     failures: u32,
     /// No connection is made before this time.
     connect_at: Time,
@@ -54,6 +54,7 @@ pub(super) struct Links {
     try_timeout: Nanos,
 }
 
+/// One endpoint: its connection, and what the client knows about the member behind it.
 #[derive(Clone, Debug)]
 struct Link {
     state: LinkState,
@@ -62,27 +63,31 @@ struct Link {
     learned_node: Option<NodeId>,
     /// Whether the member in `learned_node` is missing from the latest report.
     is_unlisted: bool,
-    /// The member that answers at this address, as reported by itself or by others. It is kept after a disconnect: the
+    /// The member that responds at this address, as reported by itself or by others. It is kept after a disconnect: the
     /// member at an address seldom changes, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
-    /// The member that has this address according to the latest report. A different member may have answered there.
+    /// The member that has this address according to the latest report. A different member may have responded there.
     reported_node: Option<NodeId>,
-    /// Whether a new connection to this address might lead to a better member than the open one does.
-    is_misleading: bool,
-    /// Whether the address is not that of the connected member alone, so that it may belong to a balancer.
+    /// Whether the open connection should be replaced, because a new connection to this address might lead to a better
+    /// member.
+    needs_reconnect: bool,
+    /// Whether the address may belong to a load balancer, because the connected member does not report it as its own
+    /// address, or reports it for another member too.
     is_indirect: bool,
     /// When the connected member first failed a request after it last served a command.
     failing_since: Option<Time>,
-    wanted: Option<Wanted>,
+    /// Set if this connection may replace the current one once it is up.
+    switch_condition: Option<SwitchCondition>,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the client sent the first request that followed the endpoint's last answer. This time is kept after the
-    /// operation ends. Otherwise, operations with deadlines below `timeout` would never reveal a dead endpoint.
+    /// When the client sent the first request that followed the endpoint's last response. This time is kept after the
+    /// operation completes. Otherwise, operations with deadlines below `timeout` would never reveal a dead endpoint.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
-    /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
+    /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's response
+    /// arrives.
     timeout: Nanos,
     /// When `timeout` was last increased because an attempt timed out.
     timed_out_at: Time,
@@ -95,7 +100,8 @@ pub(super) enum LinkState {
     Connecting {
         until: Time,
     },
-    /// Connected. The member was asked for its id and cluster, and gets no other request before it has answered.
+    /// Connected. The client has requested the member's id and cluster, and sends no other request before the member
+    /// has responded.
     Handshaking {
         connection: Tag,
     },
@@ -112,13 +118,14 @@ impl LinkState {
     }
 }
 
-/// Why a pending connection replaces the current one when it is up.
+/// The condition under which a pending connection replaces the current one when it is up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wanted {
-    /// It has lost a race, but its member may work while the winner does not.
-    UntilSuccess,
-    /// It may lead to this member, which is the leader.
-    IfItIs(NodeId),
+pub(super) enum SwitchCondition {
+    /// The connection was slower than another one, but its member may work while the other member does not. So it
+    /// replaces the current connection unless a request has succeeded in the meantime.
+    UnlessCurrentSucceeds,
+    /// The connection replaces the current one if it leads to this member, which is reported to be the leader.
+    IfMemberIs(NodeId),
 }
 
 /// The result of learning a member's address.
@@ -143,10 +150,10 @@ impl Link {
             is_unlisted: false,
             node,
             reported_node: learned_node,
-            is_misleading: false,
+            needs_reconnect: false,
             is_indirect: false,
             failing_since: None,
-            wanted: None,
+            switch_condition: None,
             is_unreachable: false,
             members_requested_at: None,
             requested_at: None,
@@ -155,7 +162,7 @@ impl Link {
         }
     }
 
-    /// When the connection counts as dead, unless an answer arrives.
+    /// When the connection counts as dead, unless a response arrives.
     fn response_deadline(&self) -> Option<Time> {
         let requested_at =
             self.requested_at.filter(|_| matches!(self.state, LinkState::Handshaking { .. } | LinkState::Up { .. }));
@@ -189,28 +196,29 @@ impl Links {
     pub fn set_state(&mut self, endpoint: EndpointId, state: LinkState) {
         let link = &mut self.links[endpoint.0];
         link.state = state;
-        link.wanted = None;
+        link.switch_condition = None;
         link.failing_since = None;
     }
 
-    pub fn want(&mut self, endpoint: EndpointId, wanted: Wanted) {
-        self.links[endpoint.0].wanted = Some(wanted);
+    pub fn set_switch_condition(&mut self, endpoint: EndpointId, switch_condition: SwitchCondition) {
+        self.links[endpoint.0].switch_condition = Some(switch_condition);
     }
 
-    pub fn take_wanted(&mut self, endpoint: EndpointId) -> Option<Wanted> {
-        self.links[endpoint.0].wanted.take()
+    pub fn take_switch_condition(&mut self, endpoint: EndpointId) -> Option<SwitchCondition> {
+        self.links[endpoint.0].switch_condition.take()
     }
 
     /// Whether the connection is being set up, and may become the current one.
-    pub fn is_awaited(&self, endpoint: EndpointId) -> bool {
+    pub fn may_become_current(&self, endpoint: EndpointId) -> bool {
         let link = &self.links[endpoint.0];
-        link.state.is_pending() && (link.wanted.is_some() || self.current_connection().is_none())
+        link.state.is_pending() && (link.switch_condition.is_some() || self.current_connection().is_none())
     }
 
-    /// Makes `endpoint` the current one, without a move in the ring.
-    pub fn overtake(&mut self, endpoint: EndpointId) {
+    /// Makes `endpoint` the current one, without changing the position in the ring. If the previous endpoint is still
+    /// connecting, it may take over again later.
+    pub fn make_current(&mut self, endpoint: EndpointId) {
         if self.state(self.current).is_pending() {
-            self.want(self.current, Wanted::UntilSuccess);
+            self.set_switch_condition(self.current, SwitchCondition::UnlessCurrentSucceeds);
         }
         self.current = endpoint;
     }
@@ -221,7 +229,7 @@ impl Links {
         ring.filter(|endpoint| self.state(*endpoint) == LinkState::Down).collect()
     }
 
-    /// The endpoints, other than the current one, at which `node` might answer.
+    /// The endpoints, other than the current one, at which `node` might respond.
     pub fn candidates_for(&self, node: NodeId) -> Vec<EndpointId> {
         let is_candidate = |link: &Link| match link.state {
             LinkState::Up { .. } => link.node == Some(node),
@@ -231,8 +239,9 @@ impl Links {
         others.filter(|endpoint| is_candidate(&self.links[endpoint.0])).collect()
     }
 
-    /// Compares the address at which `node` has answered with the addresses that it reports. A learner may report only
-    /// those of the voters, and then nothing shows that the address is its own.
+    /// Detects whether the endpoint may be a load balancer, by comparing the address at which `node` has responded with
+    /// the addresses that `node` reports. A learner may report only the addresses of the voters, and then nothing shows
+    /// that the endpoint's address is its own.
     pub fn detect_indirection(&mut self, endpoint: EndpointId, node: NodeId, members: &BTreeMap<NodeId, String>) {
         let link = &mut self.links[endpoint.0];
         let omits_itself = !members.is_empty() && !members.contains_key(&node);
@@ -240,13 +249,17 @@ impl Links {
             omits_itself || members.iter().any(|(id, address)| (*id == node) != (*address == link.address));
     }
 
-    /// Records that the member has failed a request. Behind a balancer, only a new connection leads to another member.
+    /// Records that the member has failed a request. If the endpoint may be a load balancer and the member has been
+    /// failing for `try_timeout`, the connection is marked for replacement, because only a new connection can lead to
+    /// another member.
     pub fn record_failure(&mut self, endpoint: EndpointId, now: Time) {
         let link = &mut self.links[endpoint.0];
-        link.is_misleading |= link.is_indirect && now.since(*link.failing_since.get_or_insert(now)) >= self.try_timeout;
+        link.needs_reconnect |=
+            link.is_indirect && now.since(*link.failing_since.get_or_insert(now)) >= self.try_timeout;
     }
 
-    /// Records that the member has served a command. A read proves less: a member that is cut off serves stale reads.
+    /// Records that the member has served a command. A successful read does not count, because a member that is cut off
+    /// from the cluster still serves stale reads.
     pub fn clear_failures(&mut self, endpoint: EndpointId) {
         self.links[endpoint.0].failing_since = None;
     }
@@ -280,15 +293,19 @@ impl Links {
         self.links.iter().position(is_overdue).map(EndpointId)
     }
 
-    /// Finds a connection that has waited for an answer for longer than its timeout.
+    /// Finds a connection that has waited for a response for longer than its timeout.
     pub fn find_silent(&self, now: Time) -> Option<EndpointId> {
-        self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
+        self.links
+            .iter()
+            .position(|link| link.response_deadline().is_some_and(|deadline| deadline <= now))
+            .map(EndpointId)
     }
 
-    /// Finds a connection that should be replaced by a new one, and clears the endpoint's `is_misleading` flag.
-    pub fn take_misleading(&mut self) -> Option<EndpointId> {
-        let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
-        self.links.iter_mut().position(is_misleading).map(EndpointId)
+    /// Finds a connection that should be replaced by a new one, and clears the endpoint's `needs_reconnect` flag.
+    pub fn take_reconnect_candidate(&mut self) -> Option<EndpointId> {
+        let needs_reconnect =
+            |link: &mut Link| core::mem::take(&mut link.needs_reconnect) && link.state != LinkState::Down;
+        self.links.iter_mut().position(needs_reconnect).map(EndpointId)
     }
 
     /// Records that a request was sent.
@@ -296,7 +313,7 @@ impl Links {
         self.links[endpoint.0].requested_at.get_or_insert(now);
     }
 
-    /// Records that a member of the client's cluster has answered: the endpoint is alive.
+    /// Records that a member of the client's cluster has responded: the endpoint is alive.
     pub fn record_response(&mut self, endpoint: EndpointId, now: Time) {
         self.links[endpoint.0].requested_at = None;
         self.failures = 0;
@@ -343,10 +360,11 @@ impl Links {
         self.links[endpoint.0].members_requested_at.take().is_some()
     }
 
-    /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
-    /// connection to use. A request is due when `endpoint` reports a leader whose address is unknown: that leader may
-    /// be a new member, or an earlier answer may have been lost. While an earlier request is pending, the next one is
-    /// due only after a timeout. If `endpoint` reports no leader, the client only repeats a request that has timed out.
+    /// Decides whether to request the members' addresses from `endpoint` again. If so, records the request and returns
+    /// the connection to use. A request is due when `endpoint` reports a leader whose address is unknown: that leader
+    /// may be a new member, or an earlier response may have been lost. While an earlier request is pending, the next
+    /// one is due only after a timeout. If `endpoint` reports no leader, the client only repeats a request that has
+    /// timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let has_endpoint = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(has_endpoint) {
@@ -358,7 +376,9 @@ impl Links {
             Some(requested_at) => now.since(requested_at) >= link.timeout,
             None => leader.is_some(),
         };
-        link.members_requested_at = if is_due { Some(now) } else { link.members_requested_at };
+        if is_due {
+            link.members_requested_at = Some(now);
+        }
         is_due.then_some(connection)
     }
 
@@ -389,12 +409,12 @@ impl Links {
         if let Some(position) =
             self.links.iter().position(|link| link.learned_node == Some(node)).or_else(reusable_position)
         {
-            let old = &mut self.links[position];
+            let old_link = &mut self.links[position];
             // An existing connection is kept until it breaks.
-            *old = Link {
-                state: old.state,
-                requested_at: old.requested_at,
-                members_requested_at: old.members_requested_at,
+            *old_link = Link {
+                state: old_link.state,
+                requested_at: old_link.requested_at,
+                members_requested_at: old_link.members_requested_at,
                 ..link
             };
             return LearnResult::New(EndpointId(position));
@@ -406,7 +426,7 @@ impl Links {
         LearnResult::New(EndpointId(self.links.len() - 1))
     }
 
-    /// Counts a failed connection, and returns the number of failures since a node last answered.
+    /// Counts a failed connection, and returns the number of failures since a node last responded.
     pub fn count_failure(&mut self) -> u32 {
         self.failures = self.failures.saturating_add(1);
         self.failures
@@ -420,7 +440,7 @@ impl Links {
         self.links[endpoint.0].timeout
     }
 
-    /// Doubles the endpoint's timeout, up to the maximum, because no answer came in time.
+    /// Doubles the endpoint's timeout, up to the maximum, because no response came in time.
     pub fn grow_timeout(&mut self, endpoint: EndpointId) {
         let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
@@ -436,19 +456,23 @@ impl Links {
         }
     }
 
-    /// Records a success, which resets the count of redirects. The `latency` of the answer adjusts the endpoint's
-    /// timeout.
+    /// Records a success, which resets the count of redirects. The `latency` of the response adjusts the endpoint's
+    /// timeout: the timeout is halved, but stays at least twice the latency, and at least `try_timeout`.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Nanos>) {
         self.redirects = 0;
-        self.links.iter_mut().for_each(|link| _ = link.wanted.take_if(|wanted| *wanted == Wanted::UntilSuccess));
+        self.links.iter_mut().for_each(|link| {
+            _ = link
+                .switch_condition
+                .take_if(|switch_condition| *switch_condition == SwitchCondition::UnlessCurrentSucceeds)
+        });
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
             *timeout = Nanos(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
         }
     }
 
-    /// Forgets the long timeouts of an outage, once `endpoint` serves writes. Otherwise a member that is still dead
-    /// would hold up the next failover.
+    /// Resets the timeouts that have grown during an outage, once `endpoint` serves writes: no disconnected endpoint
+    /// keeps a longer timeout than `endpoint`. Otherwise a member that is still dead would delay the next failover.
     pub fn limit_timeouts_to(&mut self, endpoint: EndpointId) {
         let timeout = self.timeout(endpoint);
         for link in self.links.iter_mut().filter(|link| link.state == LinkState::Down) {
@@ -462,11 +486,11 @@ impl Links {
         if self.links.iter().all(|link| link.node != Some(leader))
             && let Some(link) = self.links.iter_mut().find(|link| link.reported_node == Some(leader))
         {
-            // Another member has answered at the leader's reported address, but the leader might have taken that
+            // Another member has responded at the leader's reported address, but the leader might have taken that
             // address by now.
             match link.state {
                 LinkState::Down => link.node = Some(leader),
-                LinkState::Up { .. } => link.is_misleading = true,
+                LinkState::Up { .. } => link.needs_reconnect = true,
                 LinkState::Connecting { .. } | LinkState::Handshaking { .. } => {}
             }
         }
@@ -474,8 +498,8 @@ impl Links {
             link.is_unlisted = false;
         }
         let is_reachable_leader = |link: &Link| link.node == Some(leader) && !link.is_unreachable;
-        let found = self.links.iter().position(is_reachable_leader).map(EndpointId);
-        match found.filter(|found| *found != self.current && self.redirects < REDIRECTS_MAX) {
+        let leader_endpoint = self.links.iter().position(is_reachable_leader).map(EndpointId);
+        match leader_endpoint.filter(|endpoint| *endpoint != self.current && self.redirects < REDIRECTS_MAX) {
             Some(endpoint) => {
                 self.current = endpoint;
                 self.redirects += 1;
@@ -542,7 +566,7 @@ mod tests {
         for node in 0..3 {
             links.learn(NodeId(node), &format!("b{node}"));
         }
-        // The learned endpoints 2, 3 and 4 belong to n0, n1 and n2. The ring skips endpoint 3, because n1 also answers
+        // The learned endpoints 2, 3 and 4 belong to n0, n1 and n2. The ring skips endpoint 3, because n1 also responds
         // at the given endpoint 1.
         assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
         // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
@@ -562,7 +586,7 @@ mod tests {
         links.confirm(EndpointId(0), Tag(1), NodeId(0));
         assert_eq!(links.learn(NodeId(5), "a0"), LearnResult::Known);
         assert!(!links.redirect(NodeId(5)), "the member at this endpoint has identified itself");
-        assert_eq!((links.take_misleading(), links.take_misleading()), (Some(EndpointId(0)), None));
+        assert_eq!((links.take_reconnect_candidate(), links.take_reconnect_candidate()), (Some(EndpointId(0)), None));
         for node in 0..60 {
             let learned = links.learn(NodeId(node), &format!("b{node}"));
             let expected =
@@ -599,6 +623,6 @@ mod tests {
             links.redirect(NodeId(0));
         }
         assert_eq!(visited, [1, 2, 3]);
-        assert!(!(1..9).all(|context| links.redirect(NodeId(context % 2))), "n0 and n1 redirect to each other");
+        assert!(!(1..9).all(|hop| links.redirect(NodeId(hop % 2))), "n0 and n1 redirect to each other");
     }
 }

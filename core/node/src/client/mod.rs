@@ -8,12 +8,12 @@
 //! expected cluster. [`ClusterChoice`] decides which cluster that is.
 //!
 //! # Outcomes
-//! An *attempt* is one request on one connection. An attempt is *open* until it is answered on that connection. It is
-//! *settled* if a refusal proves that the attempt will never be executed ([`Rejection::rules_out_execution`]). It is
-//! *lost* if it fails in any other way: it times out, its connection breaks, or the leader is deposed with the request
-//! in its log. A lost attempt may still be executed at any later time. So once an operation has lost an attempt, only a
-//! successful answer can make its outcome known. The table shows the outcome of a write. Each row is an answer or
-//! another event, and each column is a state of the write's attempts.
+//! An *attempt* is one request on one connection. An attempt is *open* until it gets a response on that connection. It
+//! is *settled* if a rejection proves that the attempt will never be executed ([`Rejection::rules_out_execution`]). It
+//! is *lost* if it fails in any other way: it times out, its connection breaks, or the leader is deposed with the
+//! request in its log. A lost attempt may still be executed at any later time. So once an operation has lost an
+//! attempt, only a successful response can make its outcome known. The table shows the outcome of a write. Each row is
+//! a response or another event, and each column is a state of the write's attempts.
 //!
 //! | event                          | all attempts settled, or none | an attempt is open | an attempt was lost      |
 //! | ------------------------------ | ----------------------------- | ------------------ | ------------------------ |
@@ -24,21 +24,21 @@
 //! | `Stale`                        | -                             | unknown            | unknown                  |
 //! | the client is full or closing  | not done                      | -                  | -                        |
 //!
-//! Any other refusal leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. The
+//! Any other rejection leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. The
 //! client accepts a result for any attempt of a read, if the result comes from the client's cluster and has the read's
 //! tag. That is safe because a tag is used for one read only, and all attempts with that tag were sent after the read
-//! was submitted. An answer that matches no request is ignored and reported as a trace event.
+//! was submitted. A response that matches no request is ignored and reported as a trace event.
 //!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
 //! on the request (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write
 //! carries the time that remains until its deadline. A node that is too overloaded to execute the write in that time
-//! refuses the write, and names a retry delay. The client waits for that delay plus jitter, and retries within a
-//! [budget](retry_budget). If too little time would be left after the delay, the operation ends at once, so that no
+//! rejects the write, and names a retry delay. The client waits for that delay plus jitter, and retries within a
+//! [budget](retry_budget). If too little time would be left after the delay, the operation fails at once, so that no
 //! attempt is open at its deadline.
 //!
 //! The session's `acked` mark is the sequence number up to which the client needs no more replies. New writes may use
-//! only a limited range of numbers above that mark. If a write is refused for overload and has no lost attempt, it
+//! only a limited range of numbers above that mark. If a write is rejected for overload and has no lost attempt, it
 //! gives up its sequence number, as a *not done* write does. So the mark can advance while the write waits for its
 //! retry. A write with a lost attempt keeps its number, and the mark cannot pass that number. So the other writes may
 //! run out of numbers. In that case the write that holds back the mark is retried as soon as another write succeeds.
@@ -50,8 +50,8 @@
 //! leader read, which gives the same guarantee.
 //!
 //! # Why this is safe
-//! - A connection is a stream: it delivers a request at most once, and it delivers no answer after it has closed. So
-//!   one refusal settles one attempt. An operation has at most one open attempt, and a second attempt follows on the
+//! - A connection is a stream: it delivers a request at most once, and it delivers no response after it has closed. So
+//!   one rejection settles one attempt. An operation has at most one open attempt, and a second attempt follows on the
 //!   same connection only when the first is settled or lost.
 //! - *Not done* is reported only if no attempt is open or lost (H15). Then no copy of the request is queued, logged or
 //!   in transit, and none ever will be.
@@ -60,22 +60,23 @@
 //! - The `acked` mark advances only over finished sequence numbers. A *done* operation no longer needs its reply. A
 //!   *not done* operation has no attempt left that could arrive. An *unknown* operation might have one. If the attempt
 //!   arrives before the mark passes its sequence number, it is executed once, which the outcome *unknown* allows. If it
-//!   arrives later, it is answered `Stale` without execution. It is never executed twice: the session table drops a
+//!   arrives later, it is rejected as `Stale` without execution. It is never executed twice: the session table drops a
 //!   reply only when the mark has passed the reply's sequence number.
 //! - The mark also bounds the session table: a sequence number is at most `in_flight_max` above the mark, so a session
 //!   never has more than `in_flight_max` replies.
 //! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
-//!   old number is never sent again. If the client has had no answer in a session for three quarters of the session's
+//!   old number is never sent again. If the client has had no response in a session for three quarters of the session's
 //!   time to live, it abandons the session. Otherwise the session could expire during a new write. If a registration
 //!   counts as lost but did create a session, that session expires unused.
-//! - A session that a member has *offered* is opened by its first write, and the cluster may turn the offer down with
-//!   `Expired`. So until a request has succeeded in it, only one write is in flight. If that write has lost no attempt,
-//!   the refused attempt was the only one that could be executed, and the write continues in a new session.
+//! - A session that a member has *offered* is opened by its first write, and the cluster may reject the offered id with
+//!   `Expired`. So until a request has succeeded in that session, only one write is in flight. If that write has lost
+//!   no attempt, the rejected attempt was the only one that could be executed, and the write continues in a new
+//!   session.
 //!
 //! # What the client deliberately does not do
 //! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
 //! - No retry under a new session after an attempt was lost. Only the caller knows whether that is acceptable.
-//! - No request to any endpoint but the current one. Other connections receive answers that are still expected, or
+//! - No request to any endpoint but the current one. Other connections receive responses that are still expected, or
 //!   [look for a better endpoint](reach).
 
 mod responses;
@@ -118,7 +119,7 @@ use retry_budget::RetryBudget;
 use session::Session;
 use watches::Watches;
 
-/// One client of a cluster.
+/// One client of a cluster. It maintains these invariants:
 ///
 /// - At most one session request (register, keep alive, close) is in progress.
 /// - An operation has a sequence number if and only if the open session lists the operation as in flight.
@@ -134,8 +135,9 @@ pub struct Client {
     session: Option<Session>,
     /// The latest unused offer of a session, and when it arrived.
     offer: Option<(SessionOffer, Time)>,
-    /// If so, the next session is registered: all offers of a member that lags may be turned down.
-    was_offer_turned_down: bool,
+    /// Whether the cluster has rejected an offered session id. If so, the client registers its next session, because
+    /// the cluster might reject all offers of a member that lags behind.
+    was_offer_rejected: bool,
     session_request: Option<(Tag, SessionRequest)>,
     retry_budget: RetryBudget,
     /// Whether a lease refresh was ever submitted. From then on some sequence numbers are reserved for refreshes.
@@ -150,7 +152,7 @@ pub struct Client {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CloseStage {
     Open,
-    /// No new operations are accepted, and the remaining ones end by this time.
+    /// No new operations are accepted, and the remaining ones complete by this time.
     Closing(Time),
     Closed,
 }
@@ -162,12 +164,12 @@ struct StepContext<'a> {
 }
 
 impl StepContext<'_> {
-    fn emit_event(&mut self, note: ClientEvent) {
-        self.out.push(ClientOutput::Event(note));
+    fn emit_event(&mut self, event: ClientEvent) {
+        self.out.push(ClientOutput::Event(event));
     }
 
-    fn ignore(&mut self, why: IgnoredResponse) {
-        self.emit_event(ClientEvent::Ignored(why));
+    fn ignore(&mut self, reason: IgnoredResponse) {
+        self.emit_event(ClientEvent::Ignored(reason));
     }
 
     fn complete(&mut self, operation: OperationId, outcome: Outcome) {
@@ -194,7 +196,7 @@ impl Client {
             watches: Watches::default(),
             session: None,
             offer: None,
-            was_offer_turned_down: false,
+            was_offer_rejected: false,
             session_request: None,
             retry_budget: RetryBudget::default(),
             has_refreshed_lease: false,
@@ -206,7 +208,7 @@ impl Client {
     }
 
     /// Processes one input and appends the actions to perform to `out`, in the order in which they must be performed.
-    /// Never blocks or fails, and never panics on a node's answer.
+    /// Never blocks or fails, and never panics on a node's response.
     pub fn step(&mut self, now: Time, input: ClientInput, out: &mut Vec<ClientOutput>) {
         let context = &mut StepContext { now, out };
         match input {
@@ -231,7 +233,7 @@ impl Client {
             ClientInput::Close { deadline } => self.close(context, deadline),
         }
         self.drop_silent_links(context);
-        self.drop_misleading_links(context);
+        self.drop_links_to_wrong_members(context);
         self.fire_timers(context);
         self.watches.wake(context.now);
         self.update_session(context);
@@ -258,8 +260,8 @@ impl Client {
         self.operations.limit_retries(operation, operations::Retries::Never);
     }
 
-    /// Ends a read or write as [`Outcome::NotDone`] instead of retrying it: when its open attempt is rejected, or else
-    /// in the next step. A write that may have been executed is still retried until its outcome is known.
+    /// Completes a read or write as [`Outcome::NotDone`] instead of retrying it: when its open attempt is rejected, or
+    /// else in the next step. A write that may have been executed is still retried until its outcome is known.
     pub fn withdraw(&mut self, operation: OperationId) {
         self.operations.limit_retries(operation, operations::Retries::IfOutcomeUnknown);
     }
@@ -292,8 +294,8 @@ impl Client {
         is_urgent: bool,
     ) {
         self.has_refreshed_lease |= is_urgent;
-        if let Err(why) = self.check_submission(payload.len(), is_urgent) {
-            context.complete(operation, Outcome::NotDone { why });
+        if let Err(reason) = self.check_submission(payload.len(), is_urgent) {
+            context.complete(operation, Outcome::NotDone { why: reason });
             return;
         }
         let tag = self.next_tag();
@@ -358,7 +360,7 @@ impl Client {
         context.complete(operation, outcome);
     }
 
-    /// A new tag. Operations, watches and connections share one counter, so that the tag in an answer is never
+    /// A new tag. Operations, watches and connections share one counter, so that the tag in a response is never
     /// ambiguous.
     fn next_tag(&mut self) -> Tag {
         self.last_tag.0 += 1;

@@ -18,30 +18,30 @@ pub(super) struct Tag(pub u64);
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub kind: OperationKind,
-    /// When the first attempt was sent. An answer may belong to any attempt, so it proves only that the cluster
+    /// When the first attempt was sent. A response may belong to any attempt, so it proves only that the cluster
     /// received the request at some point after this time.
     pub first_sent_at: Option<Time>,
     /// Number of attempts sent.
     pub attempts: u32,
-    /// Number of attempts refused because the node did not lead.
+    /// Number of attempts that were rejected because the node was not the leader.
     pub not_leader_rejections: u32,
-    /// Whether the last refusal redirected the client to the leader, and the client went there without a backoff.
+    /// Whether the last rejection redirected the client to the leader, and the client went there without a backoff.
     pub was_redirected: bool,
-    /// The last refusal.
+    /// The last rejection.
     pub rejection: Option<Rejection>,
     deadline: Time,
     retries: Retries,
     phase: Phase,
 }
 
-/// Whether an operation gets another attempt after its open attempt has failed. If not, the operation ends as soon as
-/// it has no open attempt.
+/// Whether an operation gets another attempt after its open attempt has failed. If not, the operation completes as soon
+/// as it has no open attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Retries {
     UntilDeadline,
     /// Only a write with a lost attempt is retried, in order to learn its outcome.
     IfOutcomeUnknown,
-    /// Nobody waits for the outcome.
+    /// No retry, because the caller no longer waits for the outcome.
     Never,
 }
 
@@ -86,7 +86,7 @@ pub(super) enum Phase {
     Ready,
     /// The operation will be sent again, but not before this time.
     Waiting(Time),
-    /// Sent and not answered yet.
+    /// Sent, and waiting for a response.
     Open(Attempt),
 }
 
@@ -107,10 +107,10 @@ pub(super) struct Attempt {
 pub(super) enum Inquiry {
     /// The inquiry will be sent at this time.
     Due(Time),
-    /// The inquiry is sent but not answered yet. It travels behind the request on the same connection, so both may
+    /// The inquiry is sent, and has no response yet. It travels behind the request on the same connection, so both may
     /// still be in transit.
     Sent,
-    /// The node answered that the request is not a pending write.
+    /// The node has responded that the request is not a pending write.
     NotPending,
 }
 
@@ -126,6 +126,7 @@ impl Operation {
         self.phase
     }
 
+    /// When the operation must complete. It is due at once if it has no open attempt and may not be retried.
     pub fn deadline(&self) -> Time {
         let may_retry = match self.retries {
             Retries::UntilDeadline => true,
@@ -155,7 +156,7 @@ impl Operation {
         matches!(self.kind, OperationKind::Write { has_lost_attempt: true, .. })
     }
 
-    /// Whether the last refusal was for overload.
+    /// Whether the last rejection was for overload.
     pub fn was_rejected_for_overload(&self) -> bool {
         self.rejection.as_ref().and_then(Rejection::retry_after).is_some()
     }
@@ -164,10 +165,10 @@ impl Operation {
         matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether an attempt is open on this connection. An answer from any other connection does not belong to the open
+    /// Whether an attempt is open on this connection. A response from any other connection does not belong to the open
     /// attempt.
     pub fn is_open_on(&self, endpoint: EndpointId, connection: Tag) -> bool {
-        matches!(self.phase, Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection))
+        matches!(self.phase, Phase::Open(attempt) if (attempt.endpoint, attempt.connection) == (endpoint, connection))
     }
 
     /// Whether an attempt of this write may have been proposed already, or may be proposed later.
@@ -175,16 +176,16 @@ impl Operation {
         self.has_lost_attempt() || self.is_write() && self.is_open()
     }
 
-    /// The values that determine the operation's place in the lists of `Operations`: its phase, its next timer, and
+    /// The values that determine the operation's position in the lists of `Operations`: its phase, its next timer, and
     /// whether it is ordinary (not urgent). The timer is the deadline or the end of the phase, whichever is earlier.
     fn list_keys(&self) -> (Phase, Time, bool) {
-        let end = match self.phase {
+        let phase_end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
-            Phase::Open(Attempt { inquiry: Inquiry::Due(at), .. }) => at,
-            Phase::Open(open) => open.until,
+            Phase::Open(Attempt { inquiry: Inquiry::Due(inquire_at), .. }) => inquire_at,
+            Phase::Open(attempt) => attempt.until,
         };
-        (self.phase, self.deadline().min(end), !self.is_urgent())
+        (self.phase, self.deadline().min(phase_end), !self.is_urgent())
     }
 
     /// Records that an attempt is sent. A quorum read is tried only once: its later attempts are leader reads.
@@ -197,7 +198,7 @@ impl Operation {
         }
     }
 
-    /// Number of failed attempts, not counting refusals by a node that is not the leader.
+    /// Number of failed attempts, not counting rejections by a node that is not the leader.
     pub fn failed_attempts(&self) -> u32 {
         self.attempts - self.not_leader_rejections
     }
@@ -232,15 +233,12 @@ pub(super) struct Operations {
 impl Operations {
     pub fn insert(&mut self, tag: Tag, kind: OperationKind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
-        let attempts = 0;
-        let not_leader_rejections = 0;
-        let was_redirected = false;
         let operation = Operation {
             kind,
             first_sent_at: None,
-            attempts,
-            not_leader_rejections,
-            was_redirected,
+            attempts: 0,
+            not_leader_rejections: 0,
+            was_redirected: false,
             rejection: None,
             deadline,
             retries: Retries::UntilDeadline,
@@ -344,8 +342,7 @@ impl Operations {
 
     /// The operations with an open attempt at this endpoint, the oldest first.
     pub fn open_on(&self, endpoint: EndpointId) -> impl Iterator<Item = Tag> {
-        let is_at_endpoint =
-            move |operation: &Operation| matches!(operation.phase, Phase::Open(open) if open.endpoint == endpoint);
+        let is_at_endpoint = move |operation: &Operation| matches!(operation.phase, Phase::Open(attempt) if attempt.endpoint == endpoint);
         self.iter().filter(move |(_, operation)| is_at_endpoint(operation)).map(|(tag, _)| tag)
     }
 

@@ -1,17 +1,19 @@
-//! Finds an endpoint that works, although most addresses may lead nowhere, as behind a forwarded port or a balancer.
+//! Finds an endpoint that works, even if most addresses are unreachable, as they are for a client behind a forwarded
+//! port or a load balancer.
 //!
 //! Any member serves any request, so the client never waits long for a particular one:
 //! - If the current endpoint is slow to connect, a *race* begins: the client connects to the other endpoints too, and
-//!   moves to the first that answers. The slow connection goes on, and takes over if it comes up before a request has
-//!   succeeded. So a near member without a leader cannot keep the client from a distant member that has one.
-//! - After a *referral*, the client connects to the leader while it keeps using its member. It moves once the leader
-//!   has identified itself.
+//!   moves to the first that responds. The slow connection attempt continues, and takes over if it comes up before a
+//!   request has succeeded. So a nearby member without a leader cannot keep the client from a distant member that has
+//!   one.
+//! - After a *referral* (a follower names the leader to a client whose requests it forwards), the client connects to
+//!   the leader while it keeps using the follower. It moves once the leader has identified itself.
 //!
-//! A move loses no attempt, because the old connection stays open until its answers have arrived.
+//! A move loses no attempt, because the old connection stays open until its responses have arrived.
 
 use super::{
     Client, ClientEvent, ClientOutput, EndpointId, StepContext,
-    links::{LinkState, Wanted},
+    links::{LinkState, SwitchCondition},
 };
 use crate::{ids::NodeId, time::Time};
 
@@ -33,6 +35,7 @@ impl Client {
         context.out.push(ClientOutput::Connect { endpoint });
     }
 
+    /// When the client stops waiting for the current endpoint alone, and tries the others.
     pub(super) fn race_deadline(&self) -> Option<Time> {
         let Race { endpoint, since, rounds } = self.race?;
         let is_connected = matches!(self.links.state(endpoint), LinkState::Handshaking { .. });
@@ -40,26 +43,31 @@ impl Client {
         Some(since + self.options.race_after.times(factor << rounds.min(32)))
     }
 
+    /// If the current endpoint has been connecting for too long, moves to another endpoint that is up, or else connects
+    /// to all other endpoints.
     #[inline]
     pub(super) fn update_race(&mut self, context: &mut StepContext) {
         let endpoint = self.links.current();
         if !self.links.state(endpoint).is_pending() {
-            return self.race = None;
+            self.race = None;
+            return;
         }
-        let new = Race { endpoint, since: context.now, rounds: 0 };
-        let race = *self.race.insert(self.race.filter(|race| race.endpoint == endpoint).unwrap_or(new));
-        if self.race_deadline().is_some_and(|at| context.now < at) {
+        let new_race = Race { endpoint, since: context.now, rounds: 0 };
+        let race = *self.race.insert(self.race.filter(|race| race.endpoint == endpoint).unwrap_or(new_race));
+        if self.race_deadline().is_some_and(|deadline| context.now < deadline) {
             return;
         }
         if let Some(other) = self.links.find_alive(|other| !self.links.state(other).is_pending()) {
             return self.move_to(context, other, false);
         }
-        self.race = Some(Race { rounds: race.rounds + 1, ..new });
+        self.race = Some(Race { rounds: race.rounds + 1, ..new_race });
         for other in self.links.unconnected() {
             self.connect(context, other);
         }
     }
 
+    /// Handles a referral from `source`: moves to `leader` if a connection to it is up, or else connects to each
+    /// endpoint at which it might respond.
     pub(super) fn handle_referral(&mut self, context: &mut StepContext, source: EndpointId, leader: NodeId) {
         if source != self.links.current() {
             return;
@@ -70,15 +78,17 @@ impl Client {
                 LinkState::Down => self.connect(context, endpoint),
                 LinkState::Connecting { .. } | LinkState::Handshaking { .. } => {}
             }
-            self.links.want(endpoint, Wanted::IfItIs(leader));
+            self.links.set_switch_condition(endpoint, SwitchCondition::IfMemberIs(leader));
         }
     }
 
     /// Moves to an endpoint at which `node` has just identified itself, if that is better than the current one.
     pub(super) fn consider_endpoint(&mut self, context: &mut StepContext, endpoint: EndpointId, node: NodeId) {
-        let wanted = self.links.take_wanted(endpoint);
-        let is_leader = wanted == Some(Wanted::IfItIs(node));
-        let is_better = is_leader || wanted == Some(Wanted::UntilSuccess) || self.links.current_connection().is_none();
+        let switch_condition = self.links.take_switch_condition(endpoint);
+        let is_leader = switch_condition == Some(SwitchCondition::IfMemberIs(node));
+        let is_better = is_leader
+            || switch_condition == Some(SwitchCondition::UnlessCurrentSucceeds)
+            || self.links.current_connection().is_none();
         if is_better && endpoint != self.links.current() {
             self.move_to(context, endpoint, is_leader);
         }
@@ -86,7 +96,7 @@ impl Client {
 
     fn move_to(&mut self, context: &mut StepContext, to: EndpointId, redirected: bool) {
         self.race = None;
-        self.links.overtake(to);
+        self.links.make_current(to);
         context.emit_event(ClientEvent::Moved { to, redirected });
     }
 }

@@ -1,4 +1,4 @@
-//! Handles answers, timeouts and broken connections, and decides whether an attempt succeeded, failed, or has an
+//! Handles responses, timeouts and broken connections, and decides whether an attempt succeeded, failed, or has an
 //! unknown outcome.
 
 use super::{
@@ -17,22 +17,22 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-/// The source of an answer: the endpoint and its connection.
+/// The source of a response: the endpoint and its connection.
 pub(super) type ResponseSource = (EndpointId, Tag);
 
-/// After this many refusals by an overloaded node, the client tries another node, because the overloaded one might have
-/// lost its leadership without knowing it.
+/// After this many rejections by an overloaded node, the client tries another node, because the overloaded one might
+/// have lost its leadership without knowing it.
 const OVERLOAD_REJECTIONS_BEFORE_SWITCH: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
 const RETRY_AFTER_MAX: Nanos = Nanos::secs(5);
 
-/// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
+/// The backoff stops doubling after this many "no leader" rejections, because an election usually ends quickly.
 const NO_LEADER_DOUBLINGS: u32 = 3;
 
-/// After [`NO_LEADER_DOUBLINGS`] doublings, the backoff stays constant for this many refusals, which take about 400 ms
-/// by default. Then the backoff resumes doubling, so that clients do not keep flooding a cluster that has no leader for
-/// hours.
+/// After [`NO_LEADER_DOUBLINGS`] doublings, the backoff stays constant for this many rejections, which take about 400
+/// ms by default. Then the backoff resumes doubling, so that clients do not keep flooding a cluster that has no leader
+/// for hours.
 const NO_LEADER_PLATEAU_REJECTIONS: u32 = 12;
 
 impl Client {
@@ -76,7 +76,7 @@ impl Client {
         let connection = match self.links.state(endpoint) {
             LinkState::Up { connection } => connection,
             LinkState::Handshaking { connection } => {
-                return self.handle_greeting(context, (endpoint, connection), response);
+                return self.handle_handshake_response(context, (endpoint, connection), response);
             }
             LinkState::Down | LinkState::Connecting { .. } => {
                 context.ignore(IgnoredResponse::NotConnected);
@@ -143,7 +143,8 @@ impl Client {
         }
     }
 
-    fn handle_greeting(
+    /// Handles a response on a connection whose member has not identified itself yet.
+    fn handle_handshake_response(
         &mut self,
         context: &mut StepContext,
         (endpoint, connection): ResponseSource,
@@ -156,13 +157,13 @@ impl Client {
                     self.offer = offer.map(|offer| (*offer, context.now));
                 }
             }
-            // Other answers are ignored until the member confirms that it belongs to the client's cluster.
+            // Other responses are ignored until the member confirms that it belongs to the client's cluster.
             _ => context.ignore(IgnoredResponse::Unsolicited),
         }
     }
 
-    /// Handles the answer to an inquiry, which asks whether a request is still pending at the node. A late answer only
-    /// shows that the node is alive.
+    /// Handles the response to an inquiry, which asks whether a request is still pending at the node. A late response
+    /// only shows that the node is alive.
     fn handle_progress(
         &mut self,
         context: &StepContext,
@@ -177,17 +178,20 @@ impl Client {
         }
         if is_pending && self.session_request_of(tag) == Some(SessionRequest::Close) {
             self.end_session_request();
-            return self.session = None;
+            self.session = None;
+            return;
         }
         let attempt = match is_pending {
             true => attempt.extended(context.now, self.links.timeout(endpoint)),
             false => Attempt { inquiry: Inquiry::NotPending, ..attempt },
         };
         self.operations.set_phase(tag, Phase::Open(attempt));
-        self.session.iter_mut().filter(|_| is_pending).for_each(Session::mark_throttled);
+        if is_pending && let Some(session) = &mut self.session {
+            session.mark_throttled();
+        }
     }
 
-    /// Handles a member's answer to `Members`. Unless the answer confirms that the member belongs to the client's
+    /// Handles a member's response to `Members`. Unless the response confirms that the member belongs to the client's
     /// cluster, the client disconnects and ignores the reported addresses.
     fn handle_members(
         &mut self,
@@ -220,7 +224,7 @@ impl Client {
         context.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(context, endpoint);
         if self.cluster.has_unqueried_endpoints() {
-            // The endpoint has answered, so the client need not back off before it asks the next endpoint.
+            // The endpoint has responded, so the client need not back off before it queries the next endpoint.
             self.links.connect_not_before(context.now);
         }
     }
@@ -242,14 +246,14 @@ impl Client {
         }
     }
 
-    /// The operation that awaits the answer to `request`, provided that the request was sent.
+    /// The operation that awaits the response to `request`, provided that the request was sent.
     fn pending_operation(&self, request: RequestKey) -> Option<Tag> {
         match request {
             RequestKey::Write(id, sequence) => {
-                self.session.as_ref().filter(|s| s.id() == id)?.pending_operation(sequence)
+                self.session.as_ref().filter(|session| session.id() == id)?.pending_operation(sequence)
             }
-            // A genuine answer to a write is never keyed by tag, and an unsent request has no answer. Such answers must
-            // be forged, so they are ignored.
+            // A genuine response to a write is never keyed by tag, and an unsent request has no response. Such
+            // responses must be forged, so they are ignored.
             RequestKey::Tag(tag) => {
                 let operation = self.operations.get(Tag(tag))?;
                 let was_sent = operation.first_sent_at.is_some() && !operation.is_write();
@@ -273,9 +277,10 @@ impl Client {
         }
     }
 
-    /// Retries the oldest write at once if two conditions hold: the write is backing off after an overload refusal, and
-    /// the session has no room for other writes. Without this, the client would send nothing until the backoff ends.
-    /// Only another write's success ends the backoff early, so these retries cannot become a storm.
+    /// Retries the oldest write at once if two conditions hold: the write is backing off after it was rejected for
+    /// overload, and the session has no sequence numbers left for other writes. Without this, the client would send
+    /// nothing until the backoff ends. Only another write's success ends the backoff early, so these retries cannot
+    /// become a storm.
     fn expedite_blocking_write(&mut self, now: Time) {
         let full_session = self.session.as_ref().filter(|session| !session.has_capacity(self.ordinary_in_flight_max()));
         let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
@@ -285,7 +290,7 @@ impl Client {
         }
     }
 
-    /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's
+    /// Records a successful response. If it belongs to the attempt that is open on this connection, the endpoint's
     /// latency is sampled too.
     fn record_success(&mut self, context: &StepContext, (endpoint, connection): ResponseSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
@@ -303,7 +308,7 @@ impl Client {
         }
     }
 
-    /// Records that the session was active. An answer to a write or a session request proves that the cluster saw
+    /// Records that the session was active. A response to a write or a session request proves that the cluster saw
     /// activity in the session after the first attempt was sent.
     fn record_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
@@ -369,11 +374,11 @@ impl Client {
         let is_write = operation.is_write();
         let is_open = operation.is_open_on(endpoint, connection);
         let is_tentative = self.session.as_ref().is_some_and(Session::is_tentative);
-        // An expired session stays expired, so the client acts on `Expired` even if it answers an earlier attempt.
-        // Abandoning a session is always safe.
+        // An expired session stays expired, so the client acts on `Expired` even if it is the response to an earlier
+        // attempt. Abandoning a session is always safe.
         if rejection == Rejection::Expired && !is_read && self.session.is_some() {
             if is_tentative && is_open {
-                // The refusal settles this attempt.
+                // The rejection settles this attempt.
                 self.operations.set_phase(tag, Phase::Ready);
             }
             self.give_up_session(context, true);
@@ -385,7 +390,8 @@ impl Client {
         }
         match &rejection {
             Rejection::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
-                // Each write of a proxy has credentials of its own, so the others may be valid.
+                // Each write of a proxy has its own credentials, so the credentials of the queued writes may still be
+                // valid.
                 let is_proxied = self.operations.get_mut(tag).is_proxied_write();
                 self.reject(context, tag, rejection.clone());
                 self.give_up_session(context, false);
@@ -415,8 +421,8 @@ impl Client {
         }
     }
 
-    /// Ends an operation without a retry, because the application must learn of the refusal: the request is invalid on
-    /// every node, this node does not serve that kind of read, or the store is full.
+    /// Completes an operation without a retry, because the application must learn of the rejection. For example, the
+    /// request is invalid on every node, this node does not serve that kind of read, or the store is full.
     fn reject(&mut self, context: &mut StepContext, tag: Tag, rejection: Rejection) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(rejection) },
@@ -425,10 +431,10 @@ impl Client {
         self.complete(context, tag, outcome);
     }
 
-    /// Ends the writes that wait for a session, because the client may not open one.
+    /// Rejects the writes that wait for a session, because the client is not allowed to open one.
     fn reject_queued(&mut self, context: &mut StepContext, rejection: &Rejection) {
-        while let Some(waiting) = self.operations.first_queued() {
-            self.reject(context, waiting, rejection.clone());
+        while let Some(tag) = self.operations.first_queued() {
+            self.reject(context, tag, rejection.clone());
         }
     }
 
@@ -477,10 +483,10 @@ impl Client {
         }
     }
 
-    /// Delays an operation that an overloaded node has refused. The delay is `retry_after`, plus a jitter of up to
+    /// Delays an operation that an overloaded node has rejected. The delay is `retry_after`, plus a jitter of up to
     /// `retry_after`, plus `backoff`. If the time until the operation's deadline is at most twice that delay, the
-    /// operation ends instead. A write without a lost attempt gives up its sequence number, so that it does not hold up
-    /// other writes while it waits.
+    /// operation fails instead. A write without a lost attempt gives up its sequence number, so that it does not hold
+    /// up other writes while it waits.
     fn delay_for_overload(&mut self, context: &mut StepContext, tag: Tag, retry_after: Nanos, backoff: Nanos) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
@@ -534,14 +540,15 @@ impl Client {
             self.links.switch_to(&chosen_address);
             self.links.connect_not_before(context.now);
         } else if self.cluster.has_unqueried_endpoints() && self.options.race_after != Nanos::FOREVER {
-            // A backoff protects endpoints from repeated attempts, and the next one has had none.
+            // A backoff protects endpoints from repeated attempts. It is not needed here, because some given endpoints
+            // have not been tried yet.
             self.links.connect_not_before(context.now);
         }
     }
 
-    /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new
-    /// request with a new tag starts. So each answer to a session request matches exactly one attempt, and proves that
-    /// the cluster saw activity in the session after that attempt was sent.
+    /// Gives up an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new
+    /// request with a new tag starts. So each response to a session request matches exactly one attempt, and proves
+    /// that the cluster saw activity in the session after that attempt was sent.
     fn lose_attempt(&mut self, context: &mut StepContext, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.end_session_request();
@@ -554,11 +561,11 @@ impl Client {
         self.operations.set_phase(tag, Phase::Waiting(context.now + wait));
     }
 
-    /// Stops using the session. Operations that may have been executed in it end with an unknown outcome. The other
-    /// operations continue in the next session.
+    /// Stops using the session. Operations that may have been executed in it complete with an unknown outcome. The
+    /// other operations continue in the next session.
     pub(super) fn give_up_session(&mut self, context: &mut StepContext, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
-        self.was_offer_turned_down = expired && session.is_tentative();
+        self.was_offer_rejected = expired && session.is_tentative();
         context.emit_event(ClientEvent::GaveUpSession { session: session.id(), expired });
         for tag in session.into_in_flight() {
             let operation = self.operations.get_mut(tag);
@@ -590,8 +597,8 @@ impl Client {
             match operation.phase() {
                 Phase::Open(attempt) => match attempt.inquiry {
                     Inquiry::Due(_) => self.inquire(context, tag, attempt),
-                    // Other answers still arrive on the connection, so the node is alive. The inquiry is queued behind
-                    // other data, or was lost.
+                    // Other responses still arrive on the connection, so the node is alive. The inquiry is queued
+                    // behind other data, or was lost.
                     Inquiry::Sent => {
                         let until = context.now + self.links.timeout(attempt.endpoint);
                         self.inquire(context, tag, Attempt { until, ..attempt });
@@ -606,7 +613,7 @@ impl Client {
         }
     }
 
-    /// Retries a write that was refused for overload, or delays it if the retry budget is used up.
+    /// Retries a write that was rejected for overload, or delays it if the retry budget is used up.
     fn retry_within_budget(&mut self, context: &mut StepContext, tag: Tag) {
         let interval = self.options.backoff_max;
         if self.retry_budget.try_take_token(context.now, interval) {
@@ -618,7 +625,7 @@ impl Client {
         }
     }
 
-    /// Handles an attempt that timed out although other answers still arrive on its connection.
+    /// Handles an attempt that timed out although other responses still arrive on its connection.
     fn handle_timeout(&mut self, context: &mut StepContext, tag: Tag, Attempt { endpoint, sent_at, .. }: Attempt) {
         context.emit_event(ClientEvent::TimedOut { endpoint });
         self.links.record_timeout(endpoint, sent_at, context.now);
@@ -626,7 +633,7 @@ impl Client {
         self.switch_endpoint(context, endpoint, None);
     }
 
-    /// Closes each connection that has waited for an answer for longer than its timeout.
+    /// Closes each connection that has waited for a response for longer than its timeout.
     pub(super) fn drop_silent_links(&mut self, context: &mut StepContext) {
         while let Some(endpoint) = self.links.find_silent(context.now) {
             context.emit_event(ClientEvent::TimedOut { endpoint });
@@ -638,9 +645,10 @@ impl Client {
 
     /// Closes connections that were made to the leader's reported address but reached another member. The leader may
     /// have taken over that address since, and only a new connection would reach the leader. A watch could otherwise
-    /// keep the old connection open forever. The same goes for a connection through a balancer to a failing member.
-    pub(super) fn drop_misleading_links(&mut self, context: &mut StepContext) {
-        while let Some(endpoint) = self.links.take_misleading() {
+    /// keep the old connection open forever. Also closes connections that lead through a load balancer to a failing
+    /// member.
+    pub(super) fn drop_links_to_wrong_members(&mut self, context: &mut StepContext) {
+        while let Some(endpoint) = self.links.take_reconnect_candidate() {
             context.out.push(ClientOutput::Disconnect { endpoint });
             self.lose_link(context, endpoint);
         }
@@ -654,7 +662,7 @@ impl Client {
             return;
         }
         // A write that never had a session was waiting for the registration, so it reports the registration's last
-        // refusal.
+        // rejection.
         let registration_rejection =
             self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).rejection.clone());
         let operation = self.operations.get_mut(tag);

@@ -1,4 +1,4 @@
-//! The client's budget for retries of writes that were refused for overload: a token bucket.
+//! The client's budget for retries of writes that were rejected for overload: a token bucket.
 //!
 //! A retry costs one token. The bucket gains a token with each success, and also at a fixed interval. So there are
 //! at most about as many retries as successful requests, and a cluster that serves nothing gets only a few retries.
@@ -24,9 +24,9 @@ impl RetryBudget {
 
     /// Takes a token, if there is one. The bucket gains one token per `interval`.
     pub fn try_take_token(&mut self, now: Time, interval: Nanos) -> bool {
-        let earned = now.since(self.refilled_at).0 / interval.0;
-        self.refilled_at = self.refilled_at + interval.times(earned);
-        self.missing_tokens = self.missing_tokens.saturating_sub(earned);
+        let new_tokens = now.since(self.refilled_at).0 / interval.0;
+        self.refilled_at = self.refilled_at + interval.times(new_tokens);
+        self.missing_tokens = self.missing_tokens.saturating_sub(new_tokens);
         let has_token = self.missing_tokens < TOKENS_MAX;
         self.missing_tokens += u64::from(has_token);
         has_token

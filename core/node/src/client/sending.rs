@@ -41,10 +41,11 @@ impl Client {
         }
     }
 
-    /// Starts to use the offered session, if there is one. An old offer is dropped, because it may be turned down.
+    /// Starts to use the offered session, if there is one. An old offer is dropped, because the cluster may no longer
+    /// accept it.
     fn take_offer(&mut self, context: &mut StepContext) {
-        if let Some((offer, at)) = self.offer.take()
-            && context.now.since(at) < self.options.try_timeout
+        if let Some((offer, received_at)) = self.offer.take()
+            && context.now.since(received_at) < self.options.try_timeout
         {
             self.session = Some(Session::new(offer.session, offer.ttl, context.now, context.now));
             context.emit_event(ClientEvent::Registered { session: offer.session });
@@ -59,22 +60,23 @@ impl Client {
             .is_some_and(|session| session.may_have_expired(now) && !session.in_flight().any(may_have_run))
     }
 
+    /// The session request that should be in progress now, if any.
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // If a registration has already been sent, keep waiting for its answer. Even if no write needs the session
-            // now, a later write will need it.
+            // If a registration has already been sent, keep waiting for its response. Even if no write needs the
+            // session now, a later write will need it.
             let is_registering =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
             let needs_session =
                 self.operations.first_queued().is_some() || is_registering && self.close_stage == CloseStage::Open;
-            let wants_offer = self.options.takes_offers && !self.was_offer_turned_down;
+            let wants_offer = self.options.takes_offers && !self.was_offer_rejected;
             return needs_session.then_some(if wants_offer {
                 SessionRequest::RequestOffer
             } else {
                 SessionRequest::Register
             });
         };
-        let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|at| now >= at);
+        let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|due_at| now >= due_at);
         match self.close_stage {
             CloseStage::Open => is_keep_alive_due.then_some(SessionRequest::KeepAlive),
             CloseStage::Closing(deadline) => {
@@ -85,10 +87,11 @@ impl Client {
     }
 
     /// When to send a keep-alive. `None` while writes are pending, because writes also renew the session. The exception
-    /// is a throttled session, which means that an overloaded node has refused or queued one of its writes. The writes
+    /// is a throttled session, which means that an overloaded node has rejected or queued one of its writes. The writes
     /// of such a session may be delayed for too long, so the client still sends keep-alives.
     ///
-    /// A client that takes offers lets an idle session expire. The next one costs no commit, but each keep-alive does.
+    /// A client that takes offers lets an idle session expire, because opening the next session needs no commit of its
+    /// own, whereas each keep-alive does.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         let is_needed = if is_quiet { !self.options.takes_offers } else { session.is_throttled() };
@@ -135,7 +138,7 @@ impl Client {
             last_visited = tag;
             // Send the operation if the session is usable, if the operation is not a write, or if the write's outcome
             // is already unknown (it has a "lost" attempt). Any other write is known not to have been executed, and is
-            // held back: if it were sent, the answer `Expired` would make its outcome unknown.
+            // held back: if it were sent, the response `Expired` would make its outcome unknown.
             let operation = self.operations.get_mut(tag);
             if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
                 self.send(context, tag, attempt);
@@ -159,10 +162,11 @@ impl Client {
     /// How many sequence numbers ordinary writes may use, counted from the last one that the client has acknowledged
     /// (`acked`). Every write is ordinary, except for a lease refresh, which is urgent.
     pub(super) fn ordinary_in_flight_max(&self) -> usize {
-        let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
-        // Slow refreshes overlap. If they counted, they could use up a small `in_flight_max` for ever.
-        let urgent = self.session.as_ref().map_or(0, Session::urgent_count);
-        (self.options.in_flight_max + urgent).min(IN_FLIGHT_LIMIT - reserved)
+        let reserved_count = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
+        // Slow lease refreshes can overlap. They do not count against `in_flight_max`, because they could otherwise use
+        // up a small `in_flight_max` for ever.
+        let urgent_count = self.session.as_ref().map_or(0, Session::urgent_count);
+        (self.options.in_flight_max + urgent_count).min(IN_FLIGHT_LIMIT - reserved_count)
     }
 
     fn send(&mut self, context: &mut StepContext, tag: Tag, attempt: Attempt) {
@@ -179,7 +183,8 @@ impl Client {
         });
         self.links.record_request(attempt.endpoint, context.now);
         if self.session_request == Some((tag, SessionRequest::Close)) {
-            // It is enough that the member has queued this request. If that is lost after all, the session expires.
+            // The client does not wait for `Close` to be committed. It is enough that the member has queued the
+            // request, so ask for that at once. If the request is lost after all, the session expires.
             self.inquire(context, tag, attempt);
         }
     }
@@ -200,14 +205,13 @@ impl Client {
         self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..attempt }));
     }
 
-    /// Closes connections on which no answer is expected, except the current one and those that may replace it.
+    /// Closes connections on which no response is expected, except the current one and those that may replace it.
     pub(super) fn drop_unused_links(&mut self, context: &mut StepContext) {
         let current = self.links.current();
         let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);
-        while let Some(endpoint) = self
-            .links
-            .find_alive(|endpoint| endpoint != current && !self.links.is_awaited(endpoint) && !is_used(endpoint))
-        {
+        while let Some(endpoint) = self.links.find_alive(|endpoint| {
+            endpoint != current && !self.links.may_become_current(endpoint) && !is_used(endpoint)
+        }) {
             self.links.set_state(endpoint, LinkState::Down);
             context.out.push(ClientOutput::Disconnect { endpoint });
         }

@@ -20,7 +20,7 @@ pub(super) struct Session {
     ttl: Nanos,
     /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
-    /// Whether an overloaded node has refused or queued a write since the session was last idle.
+    /// Whether an overloaded node has rejected or queued a write since the session was last idle.
     is_throttled: bool,
     /// Whether the session was offered, and no request has succeeded in it yet.
     is_tentative: bool,
@@ -33,7 +33,7 @@ pub(super) struct Session {
 impl Session {
     /// Creates a session that was requested at `sent_at` and opened at `now`. The session expires if `ttl` passes
     /// without a request. The last activity is taken to be `sent_at` or `now - ttl / 2`, whichever is later. So the
-    /// client can use the session for a while even if the answer was slow. Otherwise a client with a slow connection
+    /// client can use the session for a while even if the response was slow. Otherwise a client with a slow connection
     /// could never write.
     pub fn new(id: SessionId, ttl: Nanos, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
@@ -58,7 +58,8 @@ impl Session {
         self.acked
     }
 
-    /// Whether another sequence number may be assigned: it must be within `in_flight_max` of `acked`.
+    /// Whether another sequence number may be assigned: it must be within `in_flight_max` of `acked`. A tentative
+    /// session allows only one write in flight.
     pub fn has_capacity(&self, in_flight_max: usize) -> bool {
         self.in_flight.len() < if self.is_tentative { 1 } else { in_flight_max.min(IN_FLIGHT_LIMIT) }
     }
@@ -113,13 +114,13 @@ impl Session {
         self.in_flight.is_empty()
     }
 
-    /// Records an answer to a request of this session that was sent at `sent_at`: the cluster saw the session then or
+    /// Records a response to a request of this session that was sent at `sent_at`: the cluster saw the session then or
     /// later.
     pub fn record_activity(&mut self, sent_at: Time) {
         self.last_active = self.last_active.max(sent_at);
         self.is_tentative = false;
-        // The session stays throttled until it is idle: the answer to a delayed write only proves activity at the time
-        // when the write was sent, and the next write may be delayed just as long.
+        // The session stays throttled until it is idle: the response to a delayed write only proves activity at the
+        // time when the write was sent, and the next write may be delayed just as long.
         self.is_throttled &= !self.is_idle();
     }
 
@@ -136,7 +137,8 @@ impl Session {
         self.last_active + Nanos(self.ttl.0 / 100 * u64::from(percent))
     }
 
-    /// From this time on, the session might expire before a newly sent request is executed.
+    /// From this time on, the session might expire before a newly sent request is executed. The last quarter of the TTL
+    /// is the safety margin.
     pub fn may_expire_at(&self) -> Time {
         self.last_active + Nanos(self.ttl.0 / 4 * 3)
     }
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn session_whose_registration_is_answered_late_is_usable_for_a_quarter_of_ttl() {
+    fn session_with_a_late_registration_response_is_usable_for_a_quarter_of_ttl() {
         let late = Time::ZERO + Nanos::secs(60);
         let session = Session::new(session().id(), Nanos::secs(10), Time::ZERO, late);
         assert_eq!(session.may_expire_at(), late + Nanos::millis(2500));

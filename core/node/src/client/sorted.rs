@@ -5,8 +5,8 @@ use alloc::collections::VecDeque;
 /// Distinct values in ascending order.
 ///
 /// The client gives its requests ascending ids (*tags*). Its attempts to send a request time out in the order in which
-/// they were made, and most attempts are answered in that order too. So nearly every insertion or removal is at one end
-/// of the deque, and costs almost nothing. Any other insertion or removal moves at most half of the values.
+/// they were made, and most responses arrive in that order too. So nearly every insertion or removal is at one end of
+/// the deque, and costs almost nothing. Any other insertion or removal moves at most half of the values.
 #[derive(Clone, Debug)]
 pub(super) struct SortedSet<T>(VecDeque<T>);
 

@@ -39,7 +39,7 @@ struct Watch {
     /// The application has every event before this revision.
     next: Revision,
     phase: WatchPhase,
-    /// Number of refusals since the last `Events` answer.
+    /// Number of rejections since the last `Events` response.
     rejections: u32,
     /// Bytes of events that the application has not consumed yet.
     unconsumed_bytes: usize,
@@ -53,7 +53,7 @@ struct Watch {
 enum WatchPhase {
     /// The watch will be opened as soon as the current endpoint is connected.
     Ready,
-    /// The watch was refused. It will be opened again, but not before this time.
+    /// The watch was rejected. It will be opened again, but not before this time.
     Waiting(Time),
     /// The watch was sent to a member, in a request with this tag.
     Open(Tag),
@@ -72,7 +72,7 @@ struct OpenWatch {
 /// All watches of a client.
 ///
 /// - `ready` and `waiting` contain exactly the watches in the phases `Ready` and `Waiting`.
-/// - `opened` contains every watch that is in the phase `Open`. An ended watch stays there until its member confirms
+/// - `opened` contains every watch that is in the phase `Open`. A cancelled watch stays there until its member confirms
 ///   the `Unwatch`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
@@ -172,7 +172,7 @@ impl Client {
     pub(super) fn unwatch(&mut self, context: &mut StepContext, id: WatchId) {
         let Some(watch) = self.watches.remove(id) else { return };
         if let WatchPhase::Open(tag) = watch.phase {
-            self.end_at_member(context, tag);
+            self.send_unwatch(context, tag);
         }
     }
 
@@ -242,7 +242,7 @@ impl Client {
         }
     }
 
-    /// Handles an `Events` answer, which covers the revisions `from..next`.
+    /// Handles an `Events` response, which covers the revisions `from..next`.
     pub(super) fn handle_watch_events(
         &mut self,
         context: &mut StepContext,
@@ -253,16 +253,16 @@ impl Client {
     ) {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(opened) = opened else { return context.ignore(IgnoredResponse::Unsolicited) };
-        // Discard events that were in transit when the application ended the watch.
+        // Discard events that were in transit when the application cancelled the watch.
         let Some(id) = opened.watch else { return };
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         if from < watch.next || next < from {
             return context.ignore(IgnoredResponse::Unsolicited);
         }
         if from > watch.next {
-            // An answer is missing, so open the watch again. A connection never loses an answer, but a faulty driver or
-            // member might.
-            self.end_at_member(context, tag);
+            // A response is missing, so open the watch again. A connection never loses a response, but a faulty driver
+            // or member might.
+            self.send_unwatch(context, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
         watch.next = next;
@@ -285,9 +285,9 @@ impl Client {
         let length = watch.partial_revision.len() + fragment.len();
         if length > REVISION_BYTES_MAX {
             self.unwatch(context, id);
-            let why =
+            let reason =
                 WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
-            return context.out.push(ClientOutput::WatchEnded { watch: id, why });
+            return context.out.push(ClientOutput::WatchEnded { watch: id, why: reason });
         }
         watch.partial_revision.extend_from_slice(fragment);
         let endpoint = self.watches.opened[&tag].endpoint;
@@ -298,8 +298,8 @@ impl Client {
         self.links.record_request(endpoint, context.now);
     }
 
-    /// Asks a member to end a watch. Further events for the watch are ignored.
-    fn end_at_member(&mut self, context: &mut StepContext, tag: Tag) {
+    /// Asks a member to cancel a watch. Further events for the watch are ignored.
+    fn send_unwatch(&mut self, context: &mut StepContext, tag: Tag) {
         let opened = self.watches.opened.get_mut(&tag).expect("the watch is open");
         opened.watch = None;
         let endpoint = opened.endpoint;
@@ -307,7 +307,7 @@ impl Client {
         self.links.record_request(endpoint, context.now);
     }
 
-    /// Returns whether a `Done` answer with this tag confirms an `Unwatch`. If so, forgets the open watch.
+    /// Returns whether a `Done` response with this tag confirms an `Unwatch`. If so, forgets the open watch.
     pub(super) fn confirm_unwatch(&mut self, source: ResponseSource, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
         let is_confirmed =
@@ -318,7 +318,7 @@ impl Client {
         is_confirmed
     }
 
-    /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
+    /// Handles the rejection of a watch. Returns false if the tag belongs to no watch.
     pub(super) fn handle_watch_rejection(
         &mut self,
         context: &mut StepContext,
@@ -328,7 +328,8 @@ impl Client {
     ) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
-        // The member and the application ended the watch concurrently. The answer to `Unwatch` is still to come.
+        // The member rejected the watch while the application was cancelling it. The response to `Unwatch` is still to
+        // come.
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
         match rejection {
@@ -338,8 +339,8 @@ impl Client {
             | Rejection::Denied(_)
             | Rejection::TooManyWatches { .. } => {
                 self.watches.remove(id);
-                let why = WatchEnd::Rejected(rejection.clone());
-                context.out.push(ClientOutput::WatchEnded { watch: id, why });
+                let reason = WatchEnd::Rejected(rejection.clone());
+                context.out.push(ClientOutput::WatchEnded { watch: id, why: reason });
             }
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");

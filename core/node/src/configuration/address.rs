@@ -16,11 +16,12 @@ pub struct Addresses {
     pub etcd: Option<String>,
     /// The name of a member that is started with etcd's flags. Such a member joins only with a reservation.
     pub name: Option<String>,
-    /// The URLs that were given for `peer`. etcd's tools compare them as text.
+    /// The URLs that were given for `peer`. They are kept as given, because etcd's tools compare them as text.
     pub peer_urls: Vec<String>,
     /// The URLs that the member advertises to etcd clients, as they were given.
     pub client_urls: Vec<String>,
-    /// The site of the member, or empty. Members of one zone may fail together. The protocol never reads it.
+    /// The zone (site) of the member, or empty if it has none. Members of one zone may fail together. The consensus
+    /// protocol does not use the zone.
     pub zone: String,
 }
 
@@ -41,7 +42,8 @@ impl Addresses {
         }
     }
 
-    /// Only the name and the client URLs. As in etcd, a member sets them at each start, and no operator does.
+    /// The values that a member publishes itself: the name and the client URLs. As in etcd, a member sets them at each
+    /// start, and an operator cannot change them.
     pub(crate) fn published(&self) -> Addresses {
         Addresses { name: self.name.clone(), client_urls: self.client_urls.clone(), ..Addresses::default() }
     }
@@ -51,17 +53,18 @@ impl Addresses {
         self.peer.is_some() && self.peer == other.peer || self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
     }
 
-    /// Whether the peer URL that members dial asks for TLS.
+    /// Whether the first peer URL, to which other members connect, has the scheme `https`, and so requires TLS.
     pub fn is_https(&self) -> bool {
         self.peer_urls.first().is_some_and(|url| url.starts_with("https:"))
     }
 
-    /// The addresses that are known.
+    /// The peer, client and etcd addresses that are known, in this order.
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         [&self.peer, &self.client, &self.etcd].into_iter().flatten()
     }
 
-    /// Whether each address is short and printable (see [`is_address`]), and so are the name, the URLs and the zone.
+    /// Whether each address is printable ASCII of 1 to 261 bytes, the name and the URLs have no control characters and
+    /// fit into 1 KiB together, and the zone is empty or a valid zone name.
     pub fn are_valid(&self) -> bool {
         let mut texts = self.name.iter().chain(&self.peer_urls).chain(&self.client_urls);
         self.iter().all(|address| is_address(address))
@@ -96,14 +99,14 @@ pub fn is_address(text: &str) -> bool {
     (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether `text` is an address such as `0.0.0.0:8080`: a member can listen on it, but nobody can connect to it.
+/// Whether `text` is an address such as `0.0.0.0:8080`: a member can listen on it, but a client cannot connect to it.
 pub fn is_wildcard(text: &str) -> bool {
     text.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified())
 }
 
 /// Checks that `text` has the form `host:port`.
 pub fn check_address(text: &str) -> Result<(), String> {
-    let reject = |why: &str| Err(format!("\"{text}\" is not an address; {why}"));
+    let reject = |reason: &str| Err(format!("\"{text}\" is not an address; {reason}"));
     if let Some((_, rest)) = text.split_once("://") {
         let address = rest.split('/').next().filter(|address| !address.contains(' ') && address.contains(':'));
         return reject(&format!("write {} without a scheme", address.unwrap_or("host:port")));
@@ -136,12 +139,12 @@ mod tests {
             let client_urls = alloc::vec!["u".repeat(length)];
             Addresses { name: Some("n".into()), client_urls, ..Addresses::default() }.are_valid()
         };
-        // Each text counts one more byte.
+        // The name and each URL count one byte more than their length.
         assert_eq!([NAME_AND_URLS_MAX - 3, NAME_AND_URLS_MAX - 2].map(are_valid), [true, false]);
     }
 
     #[test]
-    fn a_zone_is_a_short_word() {
+    fn a_zone_name_is_short_and_has_no_special_characters() {
         let are_valid = |zone: &str| Addresses { zone: zone.into(), ..Addresses::default() }.are_valid();
         assert_eq!(["", "eu-west.1_a", &"z".repeat(ZONE_MAX)].map(are_valid), [true; 3]);
         assert_eq!(["a b", "a=b", &"z".repeat(ZONE_MAX + 1)].map(are_valid), [false; 3]);

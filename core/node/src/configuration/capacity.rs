@@ -7,18 +7,20 @@
 //!    before any further request. It starts no epoch, and so needs no election.
 //! 3. From that entry on, the state obeys the lowest value of each limit.
 //!
-//! A voter that is down keeps its row, because it has to hold the state when it returns. A removed one loses it.
+//! A voter that is down keeps its entry in [`Capacities`], because it has to hold the state when it returns. The entry
+//! of a removed voter is dropped.
 //!
-//! A voter that cannot hold the present state is *left out*, while the others contain a phase 1 and a phase 2 quorum.
-//! Its size then limits neither state nor history, and it stops before they outgrow it. The quota keeps the state
-//! within each voter that counts, so growth alone leaves nobody out.
+//! A voter that cannot hold the present state is *left out*, provided that the other voters contain a phase 1 and a
+//! phase 2 quorum. The capacity of that voter then limits neither the state nor the history, and the voter stops before
+//! they outgrow its capacity. The quota keeps the state within the capacity of each voter that is not left out, so
+//! growth of the state alone never causes a voter to be left out.
 
 use crate::{configuration::binary::BinaryInfo, ids::NodeId};
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The ceiling is above the quota by a sixteenth, and by at least this many bytes.
+/// The ceiling exceeds the quota by a sixteenth of the quota, and by at least this many bytes.
 const HEADROOM_BYTES_MIN: u64 = 2 << 20;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
@@ -27,9 +29,9 @@ const RESERVE_BYTES_MIN: u64 = 256 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "Encoded", into = "Encoded")]
 pub struct Capacity {
-    /// Above this [size](crate::service::Costs::size), the service refuses to grow.
+    /// Above this [size](crate::service::Costs::size), the service rejects writes that would grow the state.
     pub quota_bytes: u64,
-    /// The service's state and its history together.
+    /// The maximum bytes of the service's state and its history together.
     pub service_bytes: u64,
     /// Lowers [`Limits::sessions`](crate::Limits::sessions).
     pub sessions: u32,
@@ -38,7 +40,7 @@ pub struct Capacity {
     pub reply_bytes: u32,
     /// The quota that an operator has set, or `u64::MAX`. It counts even if the member is left out.
     pub quota_setting: u64,
-    /// Whether the cluster may outgrow this member. Only the leader sets it.
+    /// Whether the cluster's state may outgrow this member's capacity. Only the leader sets this flag.
     pub is_left_out: bool,
 }
 
@@ -49,13 +51,13 @@ impl Capacity {
     /// Two further tables, such as tokens, may each take `service_bytes` divided by this.
     pub const TABLE_DIVISOR: u64 = 32;
 
-    /// The size up to which concurrent writes may pass the quota together.
+    /// The size that the state may reach when several concurrent writes exceed the quota together.
     #[inline]
     pub fn ceiling(quota: u64) -> u64 {
         quota.saturating_add((quota / 16).max(HEADROOM_BYTES_MIN))
     }
 
-    /// The room beyond the ceiling for writes that must work in a full state.
+    /// The bytes beyond the ceiling that are reserved for writes that must succeed even when the state is full.
     #[inline]
     pub fn reserve(quota: u64) -> u64 {
         (quota / 16).max(RESERVE_BYTES_MIN)
@@ -84,25 +86,32 @@ impl Capacity {
         is_left_out: false,
     };
 
-    /// A member that is left out stays too small until the state is within its quota, so its return stops no writes.
+    /// Whether this member cannot hold a state of `state_bytes`. A member that is left out stays too small until the
+    /// state is within its quota, so that writes are not blocked when its quota counts again.
     pub(crate) fn is_too_small_for(&self, state_bytes: u64) -> bool {
         state_bytes > self.quota_bytes && (self.is_left_out || state_bytes > self.service_bytes)
     }
 
-    /// The limits that this member puts on the cluster.
-    fn binding(self) -> Self {
+    /// The limits that this member imposes on the cluster.
+    fn effective_limits(self) -> Self {
         if self.is_left_out { Self { quota_bytes: self.quota_setting, service_bytes: u64::MAX, ..self } } else { self }
     }
 }
 
-/// Four varints. The last two fields of a [`Capacity`] take upper halves, which are zero by default. So logs and
-/// snapshots from before those fields keep their meaning and their hashes.
+/// The stored form of a [`Capacity`]: four varints. `quota_setting` (inverted) and `is_left_out` are stored in the
+/// upper halves of the first and the third number, which are zero by default. So logs and snapshots from before those
+/// fields existed keep their meaning and their hashes.
 type Encoded = (u128, u64, u64, u32);
 
 impl From<Capacity> for Encoded {
-    fn from(it: Capacity) -> Self {
-        let quotas = u128::from(!it.quota_setting) << 64 | u128::from(it.quota_bytes);
-        (quotas, it.service_bytes, u64::from(it.is_left_out) << 32 | u64::from(it.sessions), it.reply_bytes)
+    fn from(capacity: Capacity) -> Self {
+        let quotas = u128::from(!capacity.quota_setting) << 64 | u128::from(capacity.quota_bytes);
+        (
+            quotas,
+            capacity.service_bytes,
+            u64::from(capacity.is_left_out) << 32 | u64::from(capacity.sessions),
+            capacity.reply_bytes,
+        )
     }
 }
 
@@ -116,7 +125,7 @@ impl From<Encoded> for Capacity {
     }
 }
 
-/// The capacity of each voter that has announced one, and the program of each member that has.
+/// The capacity of each voter that has announced one, and the [`BinaryInfo`] of each member that has announced one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Capacities(pub BTreeMap<NodeId, Capacity>, pub BTreeMap<NodeId, BinaryInfo>);
 
@@ -125,18 +134,18 @@ impl Capacities {
         self.0.is_empty() && self.1.is_empty()
     }
 
-    /// Zero if there are none.
+    /// The hash of the encoded form, or zero if both tables are empty.
     pub(crate) fn hash(&self) -> u64 {
         if self.is_empty() { 0 } else { xxh3_64(&self.encode()) }
     }
 
     /// The capacity of the cluster: the lowest value of each limit.
     pub fn lowest(&self) -> Option<Capacity> {
-        self.0.values().copied().map(Capacity::binding).reduce(|one, other| Capacity {
-            quota_bytes: one.quota_bytes.min(other.quota_bytes),
-            service_bytes: one.service_bytes.min(other.service_bytes),
-            sessions: one.sessions.min(other.sessions),
-            reply_bytes: one.reply_bytes.min(other.reply_bytes),
+        self.0.values().copied().map(Capacity::effective_limits).reduce(|lowest, other| Capacity {
+            quota_bytes: lowest.quota_bytes.min(other.quota_bytes),
+            service_bytes: lowest.service_bytes.min(other.service_bytes),
+            sessions: lowest.sessions.min(other.sessions),
+            reply_bytes: lowest.reply_bytes.min(other.reply_bytes),
             ..Capacity::UNLIMITED
         })
     }
@@ -145,10 +154,10 @@ impl Capacities {
         self.0.get(&id).is_some_and(|capacity| capacity.is_left_out)
     }
 
-    /// The quotas that count, by voter.
+    /// The quota of each voter whose quota limits the cluster.
     pub(crate) fn quotas(&self) -> BTreeMap<NodeId, u64> {
-        let counted = self.0.iter().filter(|(_, it)| !it.is_left_out || it.quota_setting < u64::MAX);
-        counted.map(|(id, capacity)| (*id, capacity.binding().quota_bytes)).collect()
+        let counted = self.0.iter().filter(|(_, capacity)| !capacity.is_left_out || capacity.quota_setting < u64::MAX);
+        counted.map(|(id, capacity)| (*id, capacity.effective_limits().quota_bytes)).collect()
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -1,22 +1,24 @@
-//! Feature levels. A cluster's level limits which entries its log may hold, so that members can be upgraded one by one.
-//! So far there is one level. A release that adds an entry which older programs cannot execute adds the next one.
+//! Feature levels. A cluster's feature level limits which entries its log may hold, so that members can be upgraded one
+//! by one. So far there is one level. A release that adds an entry which older binaries cannot execute adds the next
+//! one.
 //!
-//! Each member announces in its `Hello` the highest level that its program supports. A
+//! Each member announces in its `Hello` the highest level that its binary supports. A
 //! [change](crate::configuration::Change) that carries a new level raises the cluster's level permanently. The leader
 //! proposes it only if every member known to the leader supports that level. Until then each member can be downgraded.
 //!
-//! # Why an older program does no harm
-//! - *On the wire*, an older program ignores an entry of a higher level, or cannot read it and closes the link. So the
-//!   program never gets past that entry, like a member that loses messages. Members that have the entry refuse links
-//!   from that program.
-//! - *On disk*, an older program would mistake a record that it cannot read for damage. So the data directory is marked
-//!   with the entry's level before the entry reaches the disk, whether in a record or in a snapshot. Older programs
-//!   refuse a marked directory ([`Journal::require_feature_level`](crate::journal::Journal::require_feature_level)).
+//! # Why an older binary does no harm
+//! - *On the wire*, an older binary ignores an entry of a higher level, or cannot read it and closes the link. So the
+//!   binary never gets past that entry, like a member that loses messages. Members that have the entry reject links
+//!   from that binary.
+//! - *On disk*, an older binary would mistake a record that it cannot read for corruption. So the data directory is
+//!   marked with the entry's level before the entry reaches the disk, whether in a record or in a snapshot. Older
+//!   binaries refuse to open a marked directory
+//!   ([`Journal::require_feature_level`](crate::journal::Journal::require_feature_level)).
 
-/// The level at which a new or restored cluster starts.
+/// The feature level at which a new or restored cluster starts.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
-/// The highest level that this program supports.
+/// The highest feature level that this binary supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 1;
-/// A level that adds nothing. A simulated node with this [`level`](crate::Options::feature_level) plays the next release. A
-/// real cluster must not use it, because that release gives the number a meaning.
+/// A feature level that adds nothing. The simulator gives a node this level in its [`Options`](crate::Options) to
+/// imitate the next release. A real cluster must not use it, because that release will give the number a meaning.
 pub const SYNTHETIC_FEATURE_LEVEL: u32 = NEWEST_FEATURE_LEVEL + 1;

@@ -1,9 +1,11 @@
-//! What a layout of members survives, and what a write costs in it.
+//! Computes which failures a cluster survives with a given layout of members and zones, and how long a write takes.
 //!
-//! After a loss, the cluster goes on if the rest holds a quorum of each phase. No write is lost if the lost members
-//! hold no phase 2 quorum: every chosen batch is then on a surviving disk, and a recovery combines those disks.
+//! After a loss of members, the cluster stays available if the remaining members contain a quorum of each phase. No
+//! write is lost if the lost members contain no phase 2 quorum: every chosen batch is then on a surviving disk, and a
+//! recovery combines those disks.
 //!
-//! The protocol reads none of this. `ios quorum`, `ios doctor`, a metric and the checks of a change do.
+//! The protocol does not use this module. It serves `ios quorum`, `ios doctor`, a metric, and the checks of a
+//! configuration change.
 
 use super::Configuration;
 use crate::{
@@ -17,52 +19,57 @@ use core::{cmp::Reverse, fmt};
 #[derive(Clone, Debug)]
 pub struct Layout {
     pub configuration: Configuration,
-    /// A member may be in none.
+    /// The members of each zone. A member need not be in any zone.
     pub zones: BTreeMap<String, NodeSet>,
 }
 
-/// What the rest of a cluster can do after a loss. Ordered best first.
+/// Whether the remaining members of a cluster can make progress after a loss. Ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Progress {
+    /// They contain a quorum of each phase.
     GoesOn,
-    /// It holds a phase 2 quorum but no phase 1 quorum, so it works only as long as its leader does.
+    /// They contain a phase 2 quorum but no phase 1 quorum, so they make progress only as long as the current leader
+    /// works.
     UntilElection,
+    /// They contain no phase 2 quorum.
     Stops,
 }
 
-/// The worst that a loss can do.
+/// The worst possible consequences of losing a set of members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Fate {
+pub struct LossImpact {
     /// Whether an acknowledged write may be on lost disks only.
     pub loses_writes: bool,
     pub progress: Progress,
 }
 
+/// Which losses of members and zones a cluster survives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survival {
-    /// The fewest members whose loss keeps the cluster from going on. Of such sets, the one with the worst fate.
+    /// A smallest set of members whose loss keeps the cluster from making progress, at least after an election. Of such
+    /// sets, this is the one with the worst [`LossImpact`].
     pub stopping: NodeSet,
-    /// The fewest members whose loss can lose writes.
+    /// A smallest set of members whose loss can lose acknowledged writes.
     pub losing: NodeSet,
-    /// The fate after the loss of each zone. A zone with all members is left out.
-    pub zones: BTreeMap<String, Fate>,
+    /// The consequences of the loss of each zone. A zone that contains all members is left out.
+    pub zones: BTreeMap<String, LossImpact>,
 }
 
-/// How long messages and disks take. What is missing is unknown.
+/// The measured round-trip times and disk sync times. A missing entry means that the time is unknown.
 #[derive(Clone, Debug, Default)]
 pub struct Delays {
-    /// Between two members. One direction is enough.
+    /// The round-trip time between two members. An entry for one of the two directions is enough.
     pub round_trips: BTreeMap<(NodeId, NodeId), Nanos>,
     pub syncs: BTreeMap<NodeId, Nanos>,
 }
 
-impl Fate {
-    pub fn goes_on(self) -> bool {
+impl LossImpact {
+    pub fn stays_available(self) -> bool {
         self.progress == Progress::GoesOn
     }
 }
 
-impl fmt::Display for Fate {
+impl fmt::Display for LossImpact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match (self.progress, self.loses_writes) {
             (Progress::GoesOn, _) => "goes on",
@@ -75,26 +82,26 @@ impl fmt::Display for Fate {
 }
 
 impl Survival {
-    /// The cluster goes on after the loss of any this many members.
+    /// The number of member failures that the cluster tolerates, whichever members fail.
     pub fn failures(&self) -> usize {
         self.stopping.len().saturating_sub(1)
     }
 
-    /// The zones whose loss has such a fate.
-    pub fn zones_where(&self, holds: impl Fn(Fate) -> bool) -> Vec<&str> {
-        self.zones.iter().filter(|(_, fate)| holds(**fate)).map(|(zone, _)| zone.as_str()).collect()
+    /// The zones for whose loss `predicate` is true.
+    pub fn zones_where(&self, predicate: impl Fn(LossImpact) -> bool) -> Vec<&str> {
+        self.zones.iter().filter(|(_, impact)| predicate(**impact)).map(|(zone, _)| zone.as_str()).collect()
     }
 }
 
 impl Delays {
-    pub fn round_trip(&self, one: NodeId, other: NodeId) -> Option<Nanos> {
-        let measured = self.round_trips.get(&(one, other)).or_else(|| self.round_trips.get(&(other, one)));
-        if one == other { Some(Nanos::ZERO) } else { measured.copied() }
+    pub fn round_trip(&self, from: NodeId, to: NodeId) -> Option<Nanos> {
+        let measured = self.round_trips.get(&(from, to)).or_else(|| self.round_trips.get(&(to, from)));
+        if from == to { Some(Nanos::ZERO) } else { measured.copied() }
     }
 }
 
 impl Layout {
-    /// An empty name is no zone.
+    /// `zones` has the name of each member's zone. A member with an empty name is in no zone.
     pub fn new(configuration: Configuration, zones: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let mut layout = Self { configuration, zones: BTreeMap::new() };
         for (id, zone) in zones {
@@ -109,13 +116,14 @@ impl Layout {
         self.configuration.quorums().members()
     }
 
-    /// The members with the best role. One of them leads while all is well.
+    /// The members with the most preferred role. One of them is the leader as long as there are no failures.
     pub fn leaders(&self) -> NodeSet {
         let best = self.members().iter().map(|id| self.configuration.role(id)).min();
         self.members().iter().filter(|id| Some(self.configuration.role(*id)) == best).collect()
     }
 
-    pub fn fate(&self, lost: NodeSet) -> Fate {
+    /// The worst possible consequences of losing the members in `lost`.
+    pub fn impact(&self, lost: NodeSet) -> LossImpact {
         let quorums = self.configuration.quorums();
         let rest = self.members().difference(lost);
         let progress = match (quorums.has_phase2_quorum(rest), quorums.has_phase1_quorum(rest)) {
@@ -123,44 +131,48 @@ impl Layout {
             (true, false) => Progress::UntilElection,
             (false, _) => Progress::Stops,
         };
-        Fate { loses_writes: quorums.has_phase2_quorum(lost), progress }
+        LossImpact { loses_writes: quorums.has_phase2_quorum(lost), progress }
     }
 
-    /// What the cluster survives on top of the loss of `down`. It tries every set of the other members.
+    /// Which further losses the cluster survives if the members in `down` are lost already. This tries every subset of
+    /// the other members.
     pub fn survival(&self, down: NodeSet) -> Survival {
         let working = self.members().difference(down);
         let mut stopping = working;
         let mut losing = working;
-        let rank = |lost: NodeSet| (lost.len(), Reverse(self.fate(lost.union(down))));
+        let rank = |lost: NodeSet| (lost.len(), Reverse(self.impact(lost.union(down))));
         for lost in working.subsets().collect::<Vec<_>>().into_iter().rev() {
             if lost.len() <= stopping.len().max(losing.len()) {
-                let fate = self.fate(lost.union(down));
-                if !fate.goes_on() && rank(lost) <= rank(stopping) {
+                let impact = self.impact(lost.union(down));
+                if !impact.stays_available() && rank(lost) <= rank(stopping) {
                     stopping = lost;
                 }
-                if fate.loses_writes && rank(lost) <= rank(losing) {
+                if impact.loses_writes && rank(lost) <= rank(losing) {
                     losing = lost;
                 }
             }
         }
         let zones = self.zones.iter().filter(|(_, members)| **members != self.members());
-        let zones = zones.map(|(zone, members)| (zone.clone(), self.fate(members.union(down)))).collect();
+        let zones = zones.map(|(zone, members)| (zone.clone(), self.impact(members.union(down)))).collect();
         Survival { stopping, losing, zones }
     }
 
-    /// Says in what this layout survives less than `earlier`. Zones are counted, so it is no step back if two sites
-    /// swap their parts. To stop less often outweighs a risk for writes.
-    pub fn falls_short_of(&self, earlier: &Self) -> Option<String> {
+    /// Describes how this layout is less fault-tolerant than `earlier`, or returns `None` if it is not. Only the
+    /// numbers of critical zones are compared, so swapping the roles of two sites is not a regression. A gain in
+    /// availability outweighs a higher risk of losing writes.
+    pub fn describe_regression_from(&self, earlier: &Self) -> Option<String> {
         let old = earlier.survival(NodeSet::EMPTY);
         let new = self.survival(NodeSet::EMPTY);
-        let stopping = [&old, &new].map(|it| it.zones_where(|fate| !fate.goes_on()));
-        let losing = [&old, &new].map(|it| it.zones_where(|fate| fate.loses_writes));
+        let stopping = [&old, &new].map(|survival| survival.zones_where(|impact| !impact.stays_available()));
+        let losing = [&old, &new].map(|survival| survival.zones_where(|impact| impact.loses_writes));
         if new.failures() < old.failures() {
-            let now = new.failures();
-            let before = old.failures();
-            Some(match now {
-                0 => format!("the cluster would survive no failure of a member, instead of {before}"),
-                _ => format!("the cluster would survive the failure of {now} of its members, instead of {before}"),
+            let new_failures = new.failures();
+            let old_failures = old.failures();
+            Some(match new_failures {
+                0 => format!("the cluster would survive no failure of a member, instead of {old_failures}"),
+                _ => format!(
+                    "the cluster would survive the failure of {new_failures} of its members, instead of {old_failures}"
+                ),
             })
         } else if stopping[1].len() > stopping[0].len() {
             Some(format!("the loss of {} would stop the cluster", stopping[1].join(" or ")))
@@ -174,20 +186,20 @@ impl Layout {
         }
     }
 
-    /// How long a write takes that arrives at the member `at`: the way to the leader and back, and the quickest phase 2
-    /// quorum from there. It makes no difference whether `at` forwards the write, or its client moves to the leader.
-    /// `None` if the members with known delays cannot commit.
-    pub fn write_time(&self, delays: &Delays, leader: NodeId, at: NodeId) -> Option<Nanos> {
-        // The leader syncs while its proposal travels.
+    /// The latency of a write that arrives at the member `entry_member`: the round trip to the leader, plus the time
+    /// that the fastest phase 2 quorum needs. It makes no difference whether `entry_member` forwards the write, or its
+    /// client moves to the leader. `None` if the members with known delays cannot commit.
+    pub fn write_latency(&self, delays: &Delays, leader: NodeId, entry_member: NodeId) -> Option<Nanos> {
+        // The leader syncs its own disk while its proposal is in transit, so it is treated like any other member.
         let acceptance = |id| Some((delays.round_trip(leader, id)? + *delays.syncs.get(&id)?, id));
         let mut acceptances: Vec<_> = self.members().iter().filter_map(acceptance).collect();
         acceptances.sort_unstable();
         let mut accepted = NodeSet::EMPTY;
-        let (commit, _) = acceptances.into_iter().find(|(_, id)| {
+        let (commit_time, _) = acceptances.into_iter().find(|(_, id)| {
             accepted.insert(*id);
             self.configuration.quorums().has_phase2_quorum(accepted)
         })?;
-        Some(delays.round_trip(at, leader)? + commit)
+        Some(delays.round_trip(entry_member, leader)? + commit_time)
     }
 }
 
@@ -197,17 +209,17 @@ mod tests {
     use crate::{ConfigurationSpec, ConfiguredRole};
     use alloc::string::ToString;
 
-    /// `members` has a word for each member: its zone, and the first letter of its role.
+    /// `members` has two letters for each member, separated by spaces: its zone, and the first letter of its role.
     fn layout(quorum: &str, members: &str) -> Layout {
-        let words = || (0..).map(NodeId).zip(members.split(' ').map(|word| word.split_at(1)));
+        let entries = || (0..).map(NodeId).zip(members.split(' ').map(|entry| entry.split_at(1)));
         let role = |letter| ConfiguredRole::ALL.into_iter().find(|role| role.name().starts_with(letter)).unwrap();
-        let draft = ConfigurationSpec {
-            members: words().map(|(id, _)| id).collect(),
-            roles: words().map(|(id, (_, letter))| (id, role(letter))).collect(),
+        let spec = ConfigurationSpec {
+            members: entries().map(|(id, _)| id).collect(),
+            roles: entries().map(|(id, (_, letter))| (id, role(letter))).collect(),
             quorum: quorum.parse().unwrap(),
             ..ConfigurationSpec::default()
         };
-        Layout::new(Configuration::new(draft).unwrap(), words().map(|(id, (zone, _))| (id, zone.into())))
+        Layout::new(Configuration::new(spec).unwrap(), entries().map(|(id, (zone, _))| (id, zone.into())))
     }
 
     fn layouts() -> impl Iterator<Item = Layout> {
@@ -216,18 +228,18 @@ mod tests {
         systems.split(' ').map(|quorum| layout(quorum, "Ap Av Bv Ct Br"))
     }
 
-    /// Plays the worst case: any phase 2 quorum may have chosen the last batch.
-    fn play(layout: &Layout, lost: NodeSet) -> Fate {
+    /// Computes the worst case by brute force: any phase 2 quorum may have chosen the last batch.
+    fn brute_force_impact(layout: &Layout, lost: NodeSet) -> LossImpact {
         let quorums = layout.configuration.quorums();
         let phase2: Vec<_> = layout.members().subsets().filter(|set| quorums.has_phase2_quorum(*set)).collect();
-        let is_whole = |set: &NodeSet| set.iter().all(|id| !lost.contains(id));
-        let can_elect = layout.members().subsets().filter(is_whole).any(|set| quorums.has_phase1_quorum(set));
-        let progress = match phase2.iter().any(is_whole) {
+        let survives = |set: &NodeSet| set.iter().all(|id| !lost.contains(id));
+        let can_elect = layout.members().subsets().filter(survives).any(|set| quorums.has_phase1_quorum(set));
+        let progress = match phase2.iter().any(survives) {
             true if can_elect => Progress::GoesOn,
             true => Progress::UntilElection,
             false => Progress::Stops,
         };
-        Fate { loses_writes: phase2.iter().any(|holders| holders.iter().all(|id| lost.contains(id))), progress }
+        LossImpact { loses_writes: phase2.iter().any(|holders| holders.iter().all(|id| lost.contains(id))), progress }
     }
 
     #[test]
@@ -236,42 +248,49 @@ mod tests {
             for down in layout.members().subsets() {
                 let survival = layout.survival(down);
                 let working = layout.members().difference(down);
-                let fate = |lost: NodeSet| play(&layout, lost.union(down));
-                let stops = || working.subsets().filter(|lost| !fate(*lost).goes_on());
+                let impact = |lost: NodeSet| brute_force_impact(&layout, lost.union(down));
+                let stops = || working.subsets().filter(|lost| !impact(*lost).stays_available());
                 assert_eq!(stops().map(NodeSet::len).min(), Some(survival.stopping.len()));
-                let worst = stops().filter(|lost| lost.len() == survival.stopping.len()).map(fate).max();
-                assert_eq!(worst, Some(layout.fate(survival.stopping.union(down))));
-                let fewest = working.subsets().filter(|lost| fate(*lost).loses_writes).map(NodeSet::len).min();
-                assert!(fewest == Some(survival.losing.len()) && fate(survival.losing).loses_writes);
-                assert!(layout.zones.iter().all(|(zone, members)| survival.zones[zone] == fate(*members)));
+                let worst = stops().filter(|lost| lost.len() == survival.stopping.len()).map(impact).max();
+                assert_eq!(worst, Some(layout.impact(survival.stopping.union(down))));
+                let fewest = working.subsets().filter(|lost| impact(*lost).loses_writes).map(NodeSet::len).min();
+                assert!(fewest == Some(survival.losing.len()) && impact(survival.losing).loses_writes);
+                assert!(layout.zones.iter().all(|(zone, members)| survival.zones[zone] == impact(*members)));
             }
         }
     }
 
     #[test]
     fn a_write_waits_for_the_fastest_of_all_quorums() {
-        let round_trip = |one: NodeId, other: NodeId| Nanos::millis(u64::from((one.0 + 2) * (other.0 + 2) % 7 * 10));
+        let round_trip = |from: NodeId, to: NodeId| Nanos::millis(u64::from((from.0 + 2) * (to.0 + 2) % 7 * 10));
         for layout in layouts() {
             let members = layout.members();
-            let pairs = || members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
-            let round_trips = pairs().filter(|(one, other)| one < other).map(|it| (it, round_trip(it.0, it.1)));
+            let pairs = || members.iter().flat_map(|from| members.iter().map(move |to| (from, to)));
+            let round_trips = pairs().filter(|(from, to)| from < to).map(|pair| (pair, round_trip(pair.0, pair.1)));
             let syncs = members.iter().map(|id| (id, Nanos::millis(u64::from(id.0) * 6)));
             let delays = Delays { round_trips: round_trips.collect(), syncs: syncs.collect() };
-            for (leader, at) in pairs() {
-                let way = |id| if id == leader { Nanos::ZERO } else { round_trip(leader, id) };
+            for (leader, entry_member) in pairs() {
+                let round_trip_to = |id| if id == leader { Nanos::ZERO } else { round_trip(leader, id) };
                 let quorums = members.subsets().filter(|set| layout.configuration.quorums().has_phase2_quorum(*set));
-                let quickest = quorums.filter_map(|set| set.iter().map(|id| way(id) + delays.syncs[&id]).max()).min();
-                assert_eq!(layout.write_time(&delays, leader, at), Some(way(at) + quickest.unwrap()));
+                let fastest =
+                    quorums.filter_map(|set| set.iter().map(|id| round_trip_to(id) + delays.syncs[&id]).max()).min();
+                assert_eq!(
+                    layout.write_latency(&delays, leader, entry_member),
+                    Some(round_trip_to(entry_member) + fastest.unwrap())
+                );
             }
-            assert_eq!(layout.write_time(&Delays::default(), NodeId(0), NodeId(0)), None);
+            assert_eq!(layout.write_latency(&Delays::default(), NodeId(0), NodeId(0)), None);
         }
     }
 
     #[test]
-    fn a_change_falls_short_if_more_can_go_wrong() {
-        let check = |before: (&str, &str), after: (&str, &str), words: &str| {
-            let why = layout(after.0, after.1).falls_short_of(&layout(before.0, before.1));
-            assert!(why.clone().unwrap_or("no".to_string()).ends_with(words), "{before:?} to {after:?}: {why:?}");
+    fn a_less_fault_tolerant_layout_is_reported_as_a_regression() {
+        let check = |before: (&str, &str), after: (&str, &str), expected_suffix: &str| {
+            let reason = layout(after.0, after.1).describe_regression_from(&layout(before.0, before.1));
+            assert!(
+                reason.clone().unwrap_or("no".to_string()).ends_with(expected_suffix),
+                "{before:?} to {after:?}: {reason:?}"
+            );
         };
         let three = ("majority", "Av Av Av");
         let sites = ("majority", "Av Av Av Br Br Br");

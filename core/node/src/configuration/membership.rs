@@ -20,58 +20,69 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::configuration::address::Addresses;
 
-/// A member keeps no more links to learners than this.
+/// The maximum number of reservations. It is limited because a member keeps at most this many links to learners.
 const RESERVATIONS_MAX: usize = 8;
 
 /// The configuration under which a node votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InForce {
+    /// The number of this configuration. It starts at 0, and grows by one with each change.
     pub epoch: Epoch,
-    /// The first index that this configuration governs.
+    /// The first log index that this configuration governs.
     pub first: Index,
+    /// The members and the replicated settings.
     pub draft: ConfigurationSpec,
 }
 
-/// The values that were fixed when a cluster was bootstrapped. A new disk needs these values in order to join.
+/// The values that were fixed when a cluster was bootstrapped. A new member needs these values in order to join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BootstrapInfo {
+    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// The disks of the cluster's initial members, in member order.
+    /// The ids of the data directories of the cluster's initial members, in member order.
     pub disks: Vec<DataDirectoryId>,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
 }
 
-/// The configuration under which a node votes, with the disks known to that node.
+/// The members and settings of a cluster as one node sees them: the configuration under which that node votes, and the
+/// voters, learners and reservations that it knows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Membership {
     /// The node that reported this membership.
     pub node: NodeId,
+    /// The leader, if the reporting node knows one.
     pub leader: Option<NodeId>,
+    /// The commit index of the reporting node.
     pub commit_index: Index,
+    /// The configuration under which the reporting node votes.
     pub in_force: InForce,
-    /// The [level](crate::configuration::feature_level) of the cluster, which determines the kinds of entries that its log may
-    /// contain.
+    /// The feature level of the cluster, which determines the kinds of entries that its log may contain.
     pub level: u32,
-    /// `None` for a service without versions, such as the store.
+    /// The versions of the service in the cluster. `None` for a service without versions, such as the store.
     pub versions: Option<Versions>,
-    /// The disk that votes for each member. Empty until the cluster is bootstrapped.
+    /// Each member, with the data directory that holds its vote. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, MembershipEntry>,
-    /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
+    /// The connected nodes that wait to be promoted to voters, keyed by the member id with which they joined.
     pub learners: BTreeMap<NodeId, MembershipEntry>,
+    /// The ids that are reserved for members that have not been added yet.
     pub reservations: BTreeMap<NodeId, Reservation>,
-    /// The cluster's bootstrap information, which a new disk needs in order to join.
+    /// The cluster's bootstrap information, which a new member needs in order to join. `None` until the cluster is
+    /// bootstrapped.
     pub bootstrapped: Option<BootstrapInfo>,
-    /// The cluster's first configuration, which a new disk also needs in order to join.
+    /// The cluster's first configuration, which a new member also needs in order to join.
     pub genesis: ConfigurationSpec,
 }
 
-/// One disk of a cluster, as a node sees it.
+/// One voter or learner of a cluster, as the reporting node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MembershipEntry {
+    /// The id of its data directory.
     pub nonce: DataDirectoryId,
+    /// Its addresses and its zone.
     pub addresses: Addresses,
-    /// The time since the last message from this disk. `None` if none has arrived since the node started.
+    /// The time since the reporting node last received a message from it. `None` if none has arrived since the
+    /// reporting node started.
     pub silent: Option<Nanos>,
     /// The commit index that a learner has reported. Voters report none.
     pub commit_index: Option<Index>,
@@ -80,24 +91,28 @@ pub struct MembershipEntry {
 /// A replicated setting with its new value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Setting {
+    /// The quorum system.
     Quorum(QuorumSpec),
+    /// How many log indexes above the commit index may be in progress at the same time.
     Window(u64),
+    /// The leader lease, which lets the leader serve reads without contacting a quorum. `None` turns it off.
     Lease(Option<Lease>),
-    /// The session lifetime may only grow, because clients keep their sessions alive according to the value that they
-    /// got at registration.
+    /// How long a client's session lives without activity. It may only grow, because clients keep their sessions alive
+    /// according to the value that they got at registration.
     SessionTtl(Nanos),
+    /// The maximum size in bytes of the history of past changes that the service keeps.
     HistoryBytes(u64),
 }
 
 impl Setting {
-    /// Sets the value in `draft`.
-    pub fn apply(&self, draft: &mut ConfigurationSpec) {
+    /// Writes the value of this setting into `spec`.
+    pub fn apply(&self, spec: &mut ConfigurationSpec) {
         match *self {
-            Setting::Quorum(ref quorum) => draft.quorum = quorum.clone(),
-            Setting::Window(window) => draft.window = window,
-            Setting::Lease(lease) => draft.lease = lease,
-            Setting::SessionTtl(ttl) => draft.session_ttl = ttl,
-            Setting::HistoryBytes(bytes) => draft.history_bytes = bytes,
+            Setting::Quorum(ref quorum) => spec.quorum = quorum.clone(),
+            Setting::Window(window) => spec.window = window,
+            Setting::Lease(lease) => spec.lease = lease,
+            Setting::SessionTtl(ttl) => spec.session_ttl = ttl,
+            Setting::HistoryBytes(bytes) => spec.history_bytes = bytes,
         }
     }
 }
@@ -107,18 +122,20 @@ impl Setting {
 pub struct Edit {
     /// The learners with these ids become members. An id that is already a member is ignored.
     pub add: NodeSet,
-    /// For each of these ids, the learner takes over the vote of the current member.
+    /// For each of these ids, the learner with that id takes over the vote of the current member.
     pub replace: NodeSet,
     /// Members to remove, and reservations to cancel.
     pub remove: NodeSet,
-    /// Makes or overwrites reservations. An id that is already a member is ignored.
+    /// Creates or overwrites reservations. An id that is already a member is ignored.
     pub reserve: BTreeMap<NodeId, Reservation>,
-    /// The members whose addresses change, each with its new addresses or zone. What is left out stays the same.
+    /// The members whose addresses change, each with its new addresses or zone. Values that are `None` or empty stay
+    /// the same.
     pub moves: BTreeMap<NodeId, Addresses>,
-    /// New roles of members, also of those in `add`, which otherwise get the role of their reservation.
+    /// New roles of members. A member in `add` may be listed too; otherwise it gets the role of its reservation.
     pub roles: BTreeMap<NodeId, ConfiguredRole>,
+    /// New values of replicated settings, which are applied in order.
     pub settings: Vec<Setting>,
-    /// Raises the cluster to at least this [level](crate::configuration::feature_level).
+    /// Raises the cluster to at least this feature level. The default, 0, changes nothing.
     pub level: u32,
 }
 
@@ -148,8 +165,10 @@ pub enum EditError {
          one; add --quorum SYSTEM"
     )]
     NeedsNewQuorumSystem(QuorumSpec),
+    /// The edit would exceed the maximum of 8 reservations.
     #[error("at most {RESERVATIONS_MAX} ids can be reserved; `ios member remove ID` cancels a reservation")]
     TooManyReservations,
+    /// The configuration that results from the edit is invalid, or may not follow the current one.
     #[error("{0}")]
     Invalid(ConfigurationError),
 }
@@ -170,12 +189,15 @@ pub enum ChangeProgress {
 
 impl Membership {
     /// The change that carries out `edit`, or `None` if the edit would change nothing.
+    ///
+    /// # Errors
+    /// Fails if the edit cannot be applied to this membership. [`EditError`] lists the reasons.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
         let unchanged = self.as_change();
         let mut change = self.change_to(&voters);
         change.reservations = self.edited_reservations(edit, &voters)?;
-        let adds_voter = |it: &Reservation| it.promotes && it.role != ConfiguredRole::Reader;
+        let adds_voter = |reservation: &Reservation| reservation.promotes && reservation.role != ConfiguredRole::Reader;
         if change.reservations.values().flatten().any(adds_voter) && change.draft.quorum.describes_members() {
             return Err(EditError::NeedsNewQuorumSystem(change.draft.quorum));
         }
@@ -183,7 +205,7 @@ impl Membership {
             return Err(EditError::NotAMember(*id));
         }
         let added = self.reservations.iter().filter(|(id, _)| voters.contains_key(id) && !self.voters.contains_key(id));
-        change.draft.set_roles(added.map(|(id, it)| (*id, it.role)).chain(edit.roles.clone()));
+        change.draft.set_roles(added.map(|(id, reservation)| (*id, reservation.role)).chain(edit.roles.clone()));
         edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
         let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
         if change.draft.voters() != unchanged.draft.voters()
@@ -197,7 +219,8 @@ impl Membership {
             return Ok(None);
         }
         // Addresses in the log override those in the members' configuration files. So a change lists addresses only if
-        // the edit alters the addresses or the set of members, or announces a member, which may have no file.
+        // the edit alters the addresses or the set of members, or reserves an id, because the new member may have no
+        // configuration file.
         let reserves = change.reservations.values().any(Option::is_some);
         if !reserves && (&change.draft.members, &change.addresses) == (&unchanged.draft.members, &unchanged.addresses) {
             change.addresses.clear();
@@ -209,20 +232,21 @@ impl Membership {
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 
-    /// A change that begins the next epoch with the current configuration, and lists all disks and addresses.
+    /// A change that begins the next epoch with the current configuration, and lists all data directories and
+    /// addresses.
     pub fn as_change(&self) -> Change {
         Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
     }
 
-    /// The progress of a change that was sent to the leader.
+    /// The progress of a change that was sent to the leader, as far as this membership shows it.
     pub fn progress_of(&self, change: &Change) -> ChangeProgress {
         let InForce { epoch, first, .. } = self.in_force;
         match self.shows(change) {
             _ if epoch < change.epoch => ChangeProgress::Pending,
             true if self.commit_index >= first => ChangeProgress::Done,
             true => ChangeProgress::Pending,
-            // A different level or address does not prove that the change is lost. A member that has lost its snapshot
-            // knows neither the level nor the addresses until it is repaired.
+            // A different feature level or address does not prove that the change is lost. A member that has lost its
+            // snapshot knows neither the feature level nor the addresses until it is repaired.
             false if epoch == change.epoch && !self.has_settings_and_disks_of(change) => ChangeProgress::Lost,
             false => ChangeProgress::Unknown,
         }
@@ -241,11 +265,15 @@ impl Membership {
 
     /// The role and the zone of a member, a reservation or a learner.
     pub fn placement(&self, id: NodeId) -> Placement {
-        let reserved = self.reservations.get(&id);
-        let disk = self.voters.get(&id).or(self.learners.get(&id)).map(|disk| &disk.addresses);
-        let zone = reserved.map(|it| &it.addresses).into_iter().chain(disk).find(|it| !it.zone.is_empty());
-        let role = reserved.map_or(self.in_force.draft.role(id), |it| it.role);
-        Placement { role, zone: zone.map(|it| it.zone.clone()).unwrap_or_default() }
+        let reservation = self.reservations.get(&id);
+        let entry_addresses = self.voters.get(&id).or(self.learners.get(&id)).map(|entry| &entry.addresses);
+        let zone = reservation
+            .map(|reserved| &reserved.addresses)
+            .into_iter()
+            .chain(entry_addresses)
+            .find(|addresses| !addresses.zone.is_empty());
+        let role = reservation.map_or(self.in_force.draft.role(id), |reserved| reserved.role);
+        Placement { role, zone: zone.map(|addresses| addresses.zone.clone()).unwrap_or_default() }
     }
 
     /// The former name of [`Membership::placement`]. It remains because `iosdb-client` re-exports this type.
@@ -254,13 +282,15 @@ impl Membership {
         self.placement(id)
     }
 
-    /// Whether a single member forms the quorums. It can only get a second voter by force, since both are then needed.
+    /// Whether a single member forms the quorums. Adding a second voter to such a cluster has to be forced, because
+    /// both voters are then needed for a quorum.
     pub fn has_one_voter(&self) -> bool {
         self.in_force.draft.voters().len() == 1
     }
 
-    /// An id for a new member. The search begins further on in each epoch, so that a late request for a removed
-    /// member, or its old process, does not meet a successor with the same id.
+    /// An unused id for a new member, or `None` if all ids are taken. The search starts at a higher id in each epoch,
+    /// so that ids are not reused soon. Otherwise a late request for a removed member, or the old process of that
+    /// member, could be confused with a successor that has the same id.
     pub fn free_id(&self) -> Option<NodeId> {
         let first = self.genesis.members.last().map_or(0, |last| u32::from(last.0) + 1) + self.in_force.epoch.0;
         let limit = u32::from(NodeId::LIMIT);
@@ -270,18 +300,18 @@ impl Membership {
     }
 
     fn has_settings_and_disks_of(&self, change: &Change) -> bool {
-        let Change { draft, disks, .. } = self.as_change();
-        draft == change.draft && (change.disks.is_empty() || disks == change.disks)
+        let Change { draft: spec, disks, .. } = self.as_change();
+        spec == change.draft && (change.disks.is_empty() || disks == change.disks)
     }
 
     fn change_to(&self, voters: &BTreeMap<NodeId, MembershipEntry>) -> Change {
-        let mut draft = ConfigurationSpec { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
-        draft.roles.retain(|id, _| voters.contains_key(id));
-        let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
+        let mut spec = ConfigurationSpec { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
+        spec.roles.retain(|id, _| voters.contains_key(id));
+        let (disks, addresses) = voters.values().map(|entry| (entry.nonce, entry.addresses.clone())).unzip();
         Change {
             epoch: self.in_force.epoch.next(),
             level: self.level,
-            draft,
+            draft: spec,
             disks,
             addresses,
             reservations: BTreeMap::new(),
@@ -294,22 +324,23 @@ impl Membership {
         edit: &Edit,
         voters: &BTreeMap<NodeId, MembershipEntry>,
     ) -> Result<BTreeMap<NodeId, Option<Reservation>>, EditError> {
-        let mut all: BTreeMap<_, _> = self.reservations.iter().chain(&edit.reserve).collect();
-        all.retain(|id, _| !voters.contains_key(id) && edit.remove.iter().all(|removed| removed != **id));
-        if all.len() > RESERVATIONS_MAX.max(self.reservations.len()) {
+        let mut remaining: BTreeMap<_, _> = self.reservations.iter().chain(&edit.reserve).collect();
+        remaining.retain(|id, _| !voters.contains_key(id) && edit.remove.iter().all(|removed| removed != **id));
+        if remaining.len() > RESERVATIONS_MAX.max(self.reservations.len()) {
             return Err(EditError::TooManyReservations);
         }
-        let reserved = all.iter().map(|(id, reservation)| (**id, &reservation.addresses));
+        let reserved = remaining.iter().map(|(id, reservation)| (**id, &reservation.addresses));
         for (id, addresses) in reserved.clone() {
-            let mut others = voters.iter().map(|(id, disk)| (*id, &disk.addresses)).chain(reserved.clone());
-            if let Some((other, _)) = others.find(|(other, theirs)| *other != id && theirs.shares_peer_with(addresses))
+            let mut others = voters.iter().map(|(id, entry)| (*id, &entry.addresses)).chain(reserved.clone());
+            if let Some((other, _)) =
+                others.find(|(other, other_addresses)| *other != id && other_addresses.shares_peer_with(addresses))
             {
                 return Err(EditError::SameAddress(other, id, addresses.peer.clone().unwrap_or_default()));
             }
         }
         let ids = self.reservations.keys().chain(edit.reserve.keys());
-        let edited = ids.map(|id| (*id, all.get(id).copied().cloned()));
-        Ok(edited.filter(|(id, new)| self.reservations.get(id) != new.as_ref()).collect())
+        let edited = ids.map(|id| (*id, remaining.get(id).copied().cloned()));
+        Ok(edited.filter(|(id, new_reservation)| self.reservations.get(id) != new_reservation.as_ref()).collect())
     }
 
     fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, MembershipEntry>, EditError> {
@@ -321,26 +352,27 @@ impl Membership {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NotAMember(id))?;
             let new = learner(id)?;
-            // Only a different client address shows that the two disks are on different machines. A different peer
-            // address does not show that, because members might reach each other through proxies.
+            // Only a different client address shows that the two data directories are on different machines. A
+            // different peer address does not show that, because members might reach each other through proxies.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
             *old = MembershipEntry { addresses, ..new.clone() };
         }
         for id in edit.add.iter().filter(|id| !self.voters.contains_key(id)) {
-            let mut disk = learner(id)?.clone();
+            let mut entry = learner(id)?.clone();
             if let Some(reservation) = self.reservations.get(&id) {
-                disk.addresses = reservation.addresses.or(&disk.addresses);
+                entry.addresses = reservation.addresses.or(&entry.addresses);
             }
-            voters.insert(id, disk);
+            voters.insert(id, entry);
         }
         voters.retain(|id, _| !edit.remove.contains(*id));
         for (id, new_addresses) in &edit.moves {
-            let disk = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
-            disk.addresses = new_addresses.or(&disk.addresses);
+            let entry = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
+            entry.addresses = new_addresses.or(&entry.addresses);
         }
-        // No two members may share an address. This check skips the addresses for etcd clients, as all client addresses
-        // of a named member are: they might be local addresses, which are the same on every machine.
+        // No two members may share an address. This check skips the addresses for etcd clients, which include the
+        // client address of a member that was started with etcd's flags (and so has a name). Those might be local
+        // addresses, which are the same on every machine.
         let addresses_of =
             |MembershipEntry { addresses: Addresses { peer, client, name, .. }, .. }: &MembershipEntry| {
                 [peer.clone(), client.clone().filter(|_| name.is_none())].into_iter().flatten()
@@ -348,7 +380,7 @@ impl Membership {
         let has_new_addresses =
             |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
         let mut owners = BTreeMap::new();
-        for (id, address) in voters.iter().flat_map(|(id, disk)| addresses_of(disk).map(|address| (*id, address))) {
+        for (id, address) in voters.iter().flat_map(|(id, entry)| addresses_of(entry).map(|address| (*id, address))) {
             let other = owners.insert(address.clone(), id).filter(|other| *other != id);
             if let Some(other) = other.filter(|other| has_new_addresses(other) || has_new_addresses(&id)) {
                 return Err(EditError::SameAddress(other, id, address));
@@ -363,28 +395,28 @@ mod tests {
     use super::*;
     use alloc::{format, string::ToString, vec};
 
-    fn disk(nonce: u8, host: u8) -> MembershipEntry {
+    fn disk(directory_id: u8, host: u8) -> MembershipEntry {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
-        MembershipEntry { nonce: DataDirectoryId(nonce.into()), addresses, silent: None, commit_index: None }
+        MembershipEntry { nonce: DataDirectoryId(directory_id.into()), addresses, silent: None, commit_index: None }
     }
 
     /// A membership with three voters, n0 to n2, and three learners: n1, n2 and n4. Learner n1 has the same address as
     /// voter n1, whereas learner n2 has a different address from voter n2.
     fn membership(quorum: &str) -> Membership {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
-        let draft = ConfigurationSpec { members, quorum: quorum.parse().unwrap(), ..Default::default() };
+        let spec = ConfigurationSpec { members, quorum: quorum.parse().unwrap(), ..Default::default() };
         Membership {
             node: NodeId(0),
             leader: None,
             commit_index: Index(9),
-            in_force: InForce { epoch: Epoch(3), first: Index(5), draft: draft.clone() },
+            in_force: InForce { epoch: Epoch(3), first: Index(5), draft: spec.clone() },
             level: 1,
             versions: None,
             voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
             learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
             reservations: BTreeMap::new(),
             bootstrapped: None,
-            genesis: draft,
+            genesis: spec,
         }
     }
 
@@ -425,7 +457,8 @@ mod tests {
             .reservations
             .insert(NodeId(4), Reservation { addresses, promotes: true, role: ConfiguredRole::Reader });
         membership.in_force.draft.set_roles([(NodeId(0), ConfiguredRole::Preferred)]);
-        let roles = |edit| membership.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
+        let roles =
+            |edit| membership.edited(&edit).map(|change| change.map(|change| Vec::from_iter(change.draft.roles)));
         let n0 = (NodeId(0), ConfiguredRole::Preferred);
         let n4 = (NodeId(4), ConfiguredRole::Reader);
         assert_eq!(roles(Edit { add: only(4), ..Edit::default() }), Ok(Some(vec![n0, n4])), "the grid stays");
@@ -433,11 +466,11 @@ mod tests {
             roles(Edit { remove: only(0), ..edit_with(Setting::Quorum(QuorumSpec::Majority)) }),
             Ok(Some(vec![]))
         );
-        let give = |id, role| Edit { roles: [(NodeId(id), role)].into(), ..Edit::default() };
-        assert_eq!(roles(give(0, ConfiguredRole::Voter)), Ok(Some(vec![])));
-        assert_eq!(roles(give(1, ConfiguredRole::Voter)), Ok(None));
-        assert_eq!(roles(give(4, ConfiguredRole::Voter)), Err(EditError::NotAMember(NodeId(4))));
-        assert!(matches!(roles(give(1, ConfiguredRole::Reader)), Err(EditError::NeedsNewQuorumSystem(_))));
+        let assign_role = |id, role| Edit { roles: [(NodeId(id), role)].into(), ..Edit::default() };
+        assert_eq!(roles(assign_role(0, ConfiguredRole::Voter)), Ok(Some(vec![])));
+        assert_eq!(roles(assign_role(1, ConfiguredRole::Voter)), Ok(None));
+        assert_eq!(roles(assign_role(4, ConfiguredRole::Voter)), Err(EditError::NotAMember(NodeId(4))));
+        assert!(matches!(roles(assign_role(1, ConfiguredRole::Reader)), Err(EditError::NeedsNewQuorumSystem(_))));
     }
 
     #[test]

@@ -31,14 +31,16 @@ pub const WINDOW_MAX: u64 = 4096;
 /// A cluster-wide configuration as written by an operator, not checked yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConfigurationSpec {
+    /// The ids of the members.
     pub members: Vec<NodeId>,
-    /// The roles of the members. A member without an entry is a voter, and a [`Configuration`] lists no voter.
+    /// The roles of the members. A member without an entry is a voter, and a [`Configuration`] has no entries for
+    /// voters.
     pub roles: BTreeMap<NodeId, ConfiguredRole>,
     /// The quorum system for both phases. It applies to the members that are not readers.
     pub quorum: QuorumSpec,
     /// How many indexes may be in progress: index i is proposed only when every index up to i - `window` is committed.
     pub window: u64,
-    /// Leader leases: for a bounded time, the leader answers reads without asking a quorum. This relies on clocks.
+    /// Leader leases: for a bounded time, the leader serves reads without contacting a quorum. This relies on clocks.
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
     pub session_ttl: Nanos,
@@ -122,6 +124,7 @@ pub enum ConfigurationError {
     /// A member's id is too large.
     #[error("member {0}: ids go from 0 to {last}", last = NodeId::LIMIT - 1)]
     IdTooLarge(NodeId),
+    /// A role is assigned to an id that is not a member.
     #[error("{0} has a role, but is not a member")]
     RoleOfNonMember(NodeId),
     /// The quorum system does not fit the members.
@@ -144,7 +147,7 @@ pub enum ConfigurationError {
     /// The application's name is empty or longer than [`APPLICATION_NAME_MAX`]. The value is its length.
     #[error("an application's name has 1 to {APPLICATION_NAME_MAX} bytes, not {0}")]
     Application(usize),
-    /// A change asks for a cluster [feature_level] (a version of the log entries) that this program does not support.
+    /// A change requests a cluster [feature_level] (a version of the log entries) that this binary does not support.
     #[error("this version of Ios does not support level {0}")]
     FeatureLevel(u32),
     /// A change specifies a different application.
@@ -153,7 +156,7 @@ pub enum ConfigurationError {
     /// A change shortens the session lifetime. The value is the current lifetime.
     #[error("session_ttl may only grow, because clients rely on its present value, {0}")]
     ShorterTtl(Nanos),
-    /// A change does not list exactly one disk for each member, or lists a disk twice.
+    /// A change does not list exactly one data directory for each member, or lists a data directory twice.
     #[error("each member needs a disk of its own")]
     Disks,
     /// A change does not have valid addresses for each member.
@@ -188,6 +191,7 @@ impl Default for ConfigurationSpec {
 }
 
 impl ConfigurationSpec {
+    /// The role of a member. It is [`ConfiguredRole::Voter`] for any id without an entry in `roles`.
     pub fn role(&self, id: NodeId) -> ConfiguredRole {
         self.roles.get(&id).copied().unwrap_or_default()
     }
@@ -201,7 +205,7 @@ impl ConfigurationSpec {
             .collect()
     }
 
-    /// Gives these members these roles. Voters get no entry, so that drafts with the same meaning are equal.
+    /// Assigns roles to members. Voters get no entry, so that specs with the same meaning are equal.
     pub fn set_roles(&mut self, roles: impl IntoIterator<Item = (NodeId, ConfiguredRole)>) {
         self.roles.extend(roles);
         self.roles.retain(|_, role| *role != ConfiguredRole::Voter);
@@ -209,35 +213,35 @@ impl ConfigurationSpec {
 }
 
 impl Configuration {
-    /// Checks a draft, and sorts its members.
-    pub fn new(mut draft: ConfigurationSpec) -> Result<Self, ConfigurationError> {
-        draft.members.sort_unstable();
-        if let Some(pair) = draft.members.windows(2).find(|pair| pair[0] == pair[1]) {
+    /// Validates a spec, and sorts its members.
+    pub fn new(mut spec: ConfigurationSpec) -> Result<Self, ConfigurationError> {
+        spec.members.sort_unstable();
+        if let Some(pair) = spec.members.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(ConfigurationError::DuplicateMember(pair[0]));
         }
-        if let Some(too_large) = draft.members.iter().find(|node| node.0 >= NodeId::LIMIT) {
+        if let Some(too_large) = spec.members.iter().find(|node| node.0 >= NodeId::LIMIT) {
             return Err(ConfigurationError::IdTooLarge(*too_large));
         }
-        if !(1..=WINDOW_MAX).contains(&draft.window) {
-            return Err(ConfigurationError::Window(draft.window));
+        if !(1..=WINDOW_MAX).contains(&spec.window) {
+            return Err(ConfigurationError::Window(spec.window));
         }
-        if draft.session_ttl < SESSION_TTL_MIN {
-            return Err(ConfigurationError::SessionTtl(draft.session_ttl));
+        if spec.session_ttl < SESSION_TTL_MIN {
+            return Err(ConfigurationError::SessionTtl(spec.session_ttl));
         }
-        if let Some(lease) = draft.lease.filter(|lease| !lease.is_within_bounds()) {
+        if let Some(lease) = spec.lease.filter(|lease| !lease.is_within_bounds()) {
             return Err(ConfigurationError::Lease(lease));
         }
-        if !(1..=APPLICATION_NAME_MAX).contains(&draft.application.len()) {
-            return Err(ConfigurationError::Application(draft.application.len()));
+        if !(1..=APPLICATION_NAME_MAX).contains(&spec.application.len()) {
+            return Err(ConfigurationError::Application(spec.application.len()));
         }
-        if let Some(id) = draft.roles.keys().find(|id| !draft.members.contains(id)) {
+        if let Some(id) = spec.roles.keys().find(|id| !spec.members.contains(id)) {
             return Err(ConfigurationError::RoleOfNonMember(*id));
         }
-        draft.set_roles([]);
-        let members: NodeSet = draft.members.iter().copied().collect();
-        let system = QuorumSystem::with_readers(&draft.quorum, members, members.difference(draft.voters()))
+        spec.set_roles([]);
+        let members: NodeSet = spec.members.iter().copied().collect();
+        let system = QuorumSystem::with_readers(&spec.quorum, members, members.difference(spec.voters()))
             .map_err(ConfigurationError::Quorum)?;
-        Ok(Self { draft, system })
+        Ok(Self { draft: spec, system })
     }
 
     /// The same configuration with quorums that need not intersect. **Such a cluster loses writes.** The simulator
@@ -250,21 +254,24 @@ impl Configuration {
 
     /// The configuration that results from applying `change` to this one.
     pub fn with_change(&self, change: &Change) -> Result<Self, ConfigurationError> {
-        let Change { level, draft, disks, addresses, reservations, .. } = change;
+        let Change { level, draft: spec, disks, addresses, reservations, .. } = change;
         for (id, reservation) in reservations {
             if id.0 >= NodeId::LIMIT {
                 return Err(ConfigurationError::IdTooLarge(*id));
             }
-            if reservation.as_ref().is_some_and(|it| it.addresses.peer.is_none() || !it.addresses.are_valid()) {
+            if reservation
+                .as_ref()
+                .is_some_and(|reservation| reservation.addresses.peer.is_none() || !reservation.addresses.are_valid())
+            {
                 return Err(ConfigurationError::Addresses);
             }
         }
         if !(feature_level::FIRST_FEATURE_LEVEL..=feature_level::SYNTHETIC_FEATURE_LEVEL).contains(level) {
             return Err(ConfigurationError::FeatureLevel(*level));
         }
-        let changed = self.with_spec(draft.clone(), disks)?;
+        let changed = self.with_spec(spec.clone(), disks)?;
         let keeps_addresses = addresses.is_empty() && changed.members() == self.members();
-        let has_one_per_member = addresses.len() == draft.members.len() && addresses.len() == disks.len();
+        let has_one_per_member = addresses.len() == spec.members.len() && addresses.len() == disks.len();
         if keeps_addresses || has_one_per_member && addresses.iter().all(Addresses::are_valid) {
             Ok(changed)
         } else {
@@ -272,10 +279,11 @@ impl Configuration {
         }
     }
 
-    /// Builds the configuration of `draft`, and checks that one or more changes may lead from `self` to that
-    /// configuration. `disks` has the id of each member's disk, or is empty if all members keep their disks.
-    pub fn with_spec(&self, draft: ConfigurationSpec, disks: &[DataDirectoryId]) -> Result<Self, ConfigurationError> {
-        let changed = Self::new(draft)?;
+    /// Builds the configuration of `spec`, and checks that one or more changes may lead from `self` to that
+    /// configuration. `disks` has the id of each member's data directory, or is empty if all members keep their data
+    /// directories.
+    pub fn with_spec(&self, spec: ConfigurationSpec, disks: &[DataDirectoryId]) -> Result<Self, ConfigurationError> {
+        let changed = Self::new(spec)?;
         let is_duplicate = |(position, disk): (usize, &DataDirectoryId)| disks[..position].contains(disk);
         let keeps_disks = disks.is_empty() && changed.members() == self.members();
         if !keeps_disks && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
@@ -328,19 +336,19 @@ impl Configuration {
         self.draft.history_bytes
     }
 
-    /// A hash of the configuration. Members refuse each other's links if the hashes of their initial
-    /// configurations differ.
+    /// A hash of the configuration. Members reject each other's links if the hashes of their initial configurations
+    /// differ.
     pub fn genesis_hash(&self) -> u64 {
         xxh3_64(&self.encode())
     }
 
-    /// The cluster's id: a hash of this initial configuration and of every initial member's disk nonce, in the members'
-    /// order.
-    pub fn cluster_id(&self, nonces: &[DataDirectoryId]) -> ClusterId {
-        assert!(nonces.len() == self.members().len(), "one nonce per initial member");
+    /// The cluster's id: a hash of this initial configuration and of the id of every initial member's data directory,
+    /// in the members' order.
+    pub fn cluster_id(&self, directory_ids: &[DataDirectoryId]) -> ClusterId {
+        assert!(directory_ids.len() == self.members().len(), "one nonce per initial member");
         let mut bytes = self.encode();
-        for nonce in nonces {
-            bytes.extend_from_slice(&nonce.0.to_le_bytes());
+        for directory_id in directory_ids {
+            bytes.extend_from_slice(&directory_id.0.to_le_bytes());
         }
         ClusterId(xxh3_128(&bytes))
     }
@@ -361,36 +369,46 @@ impl Configuration {
 pub struct Change {
     /// The number of the new configuration: the current epoch plus one.
     pub epoch: Epoch,
-    /// From the new epoch on, the cluster has at least this [feature_level]. The level limits which entries the log may hold.
+    /// From the new epoch on, the cluster has at least this [feature_level], which limits the entries that the log may
+    /// hold.
     pub level: u32,
+    /// The members and the replicated settings of the new epoch.
     pub draft: ConfigurationSpec,
-    /// For each member, the id of the disk with which it votes, in member order. Empty if the disks stay the same.
+    /// For each member, the id of the data directory with which it votes, in member order. Empty if these stay the
+    /// same.
     pub disks: Vec<DataDirectoryId>,
     /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
-    /// The reservations to make or, with `None`, to cancel. The others stay until their ids become members.
+    /// The reservations to create or, with `None`, to cancel. Other reservations stay until their ids become members.
     pub reservations: BTreeMap<NodeId, Option<Reservation>>,
 }
 
-/// Announces a member before it runs. Its host may connect under the reserved id, but it counts in no quorum.
+/// Reserves a node id for a member that does not run yet. The member's host may connect under the reserved id, but the
+/// member counts in no quorum.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reservation {
-    /// Has at least the peer address.
+    /// The addresses of the future member. The peer address is required.
     pub addresses: Addresses,
     /// Whether the leader makes the learner a voter once it has caught up.
     pub promotes: bool,
-    /// The role with which it becomes a member.
+    /// The role with which the learner becomes a member.
     pub role: ConfiguredRole,
 }
 
 impl Change {
-    /// A change of settings only. Members, disks and addresses stay as they are.
-    pub fn of_settings(epoch: Epoch, draft: ConfigurationSpec) -> Self {
-        let (disks, addresses, reservations) = Default::default();
-        Self { epoch, level: feature_level::FIRST_FEATURE_LEVEL, draft, disks, addresses, reservations }
+    /// A change of settings only. Members, data directories and addresses stay as they are.
+    pub fn of_settings(epoch: Epoch, spec: ConfigurationSpec) -> Self {
+        Self {
+            epoch,
+            level: feature_level::FIRST_FEATURE_LEVEL,
+            draft: spec,
+            disks: Vec::new(),
+            addresses: Vec::new(),
+            reservations: BTreeMap::new(),
+        }
     }
 
-    /// Whether `reservations` has those that this change makes, and none that it cancels.
+    /// Whether `reservations` contains every reservation that this change creates, and none that it cancels.
     pub(crate) fn agrees_with(&self, reservations: &BTreeMap<NodeId, Reservation>) -> bool {
         self.reservations.iter().all(|(id, wanted)| reservations.get(id) == wanted.as_ref())
     }
@@ -402,32 +420,32 @@ mod tests {
     use alloc::vec;
 
     fn assert_invalid(edit: impl FnOnce(&mut ConfigurationSpec), message: &str) {
-        let mut draft = ConfigurationSpec { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
-        edit(&mut draft);
-        let error = Configuration::new(draft).unwrap_err().to_string();
+        let mut spec = ConfigurationSpec { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
+        edit(&mut spec);
+        let error = Configuration::new(spec).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
     }
 
     #[test]
     fn each_invalid_setting_has_its_own_error() {
-        assert_invalid(|draft| draft.members[1] = NodeId(2), "n2 is listed twice");
-        assert_invalid(|draft| draft.members[1] = NodeId(64), "0 to 63");
-        assert_invalid(|draft| draft.members.clear(), "1 to 16 members");
-        assert_invalid(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
+        assert_invalid(|spec| spec.members[1] = NodeId(2), "n2 is listed twice");
+        assert_invalid(|spec| spec.members[1] = NodeId(64), "0 to 63");
+        assert_invalid(|spec| spec.members.clear(), "1 to 16 members");
+        assert_invalid(|spec| spec.quorum = QuorumSpec::Fixed(4), "impossible");
         assert_invalid(
-            |draft| draft.set_roles([(NodeId(3), ConfiguredRole::Reader)]),
+            |spec| spec.set_roles([(NodeId(3), ConfiguredRole::Reader)]),
             "n3 has a role, but is not a member",
         );
         assert_invalid(
-            |draft| draft.set_roles((0..3).map(|id| (NodeId(id), ConfiguredRole::Reader))),
+            |spec| spec.set_roles((0..3).map(|id| (NodeId(id), ConfiguredRole::Reader))),
             "every member is a reader",
         );
-        assert_invalid(|draft| draft.window = 0, "window 0");
-        assert_invalid(|draft| draft.session_ttl = Nanos::ZERO, "session_ttl 0s");
+        assert_invalid(|spec| spec.window = 0, "window 0");
+        assert_invalid(|spec| spec.session_ttl = Nanos::ZERO, "session_ttl 0s");
         let lease = |text: &str| text.parse().ok();
-        assert_invalid(|draft| draft.lease = lease("999us/0ppm"), "lease 999us/0ppm is not within 1ms to 3600s");
-        assert_invalid(|draft| draft.lease = lease("1s/100001ppm"), "0 to 100000ppm");
-        assert_invalid(|draft| draft.application.clear(), "1 to 64 bytes, not 0");
+        assert_invalid(|spec| spec.lease = lease("999us/0ppm"), "lease 999us/0ppm is not within 1ms to 3600s");
+        assert_invalid(|spec| spec.lease = lease("1s/100001ppm"), "0 to 100000ppm");
+        assert_invalid(|spec| spec.application.clear(), "1 to 64 bytes, not 0");
     }
 
     #[test]
@@ -437,8 +455,9 @@ mod tests {
             assert_eq!(lease.to_string(), text);
             let error = i128::from(lease.clock_error_ppm);
             let million = 1_000_000;
-            // The real time that passes while a clock with the drift `error` advances by `span`.
-            let real_time = |span: Nanos, error: i128| i128::from(span.0) * million * million / (million + error);
+            // The real time that passes while a clock with the drift `error` advances by `duration`.
+            let real_time =
+                |duration: Nanos, error: i128| i128::from(duration.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
                 assert!(
                     real_time(lease.safe_duration(), leader) <= real_time(lease.duration, member),
@@ -455,12 +474,12 @@ mod tests {
 
     #[test]
     fn the_cluster_id_depends_on_every_disk_and_the_genesis_hash_on_the_application() {
-        let draft = ConfigurationSpec { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
-        let configuration = Configuration::new(draft).unwrap();
+        let spec = ConfigurationSpec { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
+        let configuration = Configuration::new(spec).unwrap();
         assert_eq!(configuration.members(), [NodeId(0), NodeId(1)]);
-        let one = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(2)]);
-        let other = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(3)]);
-        assert_ne!(one, other);
+        let first_id = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(2)]);
+        let second_id = configuration.cluster_id(&[DataDirectoryId(1), DataDirectoryId(3)]);
+        assert_ne!(first_id, second_id);
         let renamed = ConfigurationSpec { application: "counter".to_string(), ..configuration.spec().clone() };
         assert_ne!(Configuration::new(renamed).unwrap().genesis_hash(), configuration.genesis_hash());
     }
@@ -471,7 +490,7 @@ mod tests {
         assert!(
             Configuration::new(ConfigurationSpec { window: WINDOW_MAX, application, ..Default::default() }).is_ok()
         );
-        assert_invalid(|draft| draft.window = WINDOW_MAX + 1, "window 4097");
-        assert_invalid(|draft| draft.application = "a".repeat(APPLICATION_NAME_MAX + 1), "bytes, not 65");
+        assert_invalid(|spec| spec.window = WINDOW_MAX + 1, "window 4097");
+        assert_invalid(|spec| spec.application = "a".repeat(APPLICATION_NAME_MAX + 1), "bytes, not 65");
     }
 }

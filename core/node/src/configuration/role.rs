@@ -1,11 +1,11 @@
-//! The role of a member: whether it counts in quorums, and how much it is wanted as the leader.
+//! The configured role of a member: whether it counts in quorums, and its priority for leadership.
 
 use alloc::{format, string::String};
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// Roles are ordered best first: of two members, the one with the lesser role should lead. A member of any role holds
-/// the data and serves every request.
+/// The role that an operator has given to a member. Roles are ordered by priority: of two members, the one whose role
+/// compares as less should lead. A member of any role holds the data and serves every request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum ConfiguredRole {
     /// Leads whenever it can.
@@ -20,9 +20,11 @@ pub enum ConfiguredRole {
 }
 
 impl ConfiguredRole {
+    /// All roles, in order of priority.
     pub const ALL: [ConfiguredRole; 4] =
         [ConfiguredRole::Preferred, ConfiguredRole::Voter, ConfiguredRole::Tiebreaker, ConfiguredRole::Reader];
 
+    /// The name of the role in commands and configuration files, such as `preferred`.
     pub fn name(self) -> &'static str {
         match self {
             ConfiguredRole::Preferred => "preferred",
@@ -51,17 +53,20 @@ impl FromStr for ConfiguredRole {
 /// The role and the zone of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
+    /// The configured role of the member.
     pub role: ConfiguredRole,
-    /// Empty if the member has none.
+    /// The zone of the member; empty if it has none.
     pub zone: String,
 }
 
 impl Placement {
+    /// The zone of the member, if it has one.
     pub fn zone(&self) -> Option<&str> {
         Some(self.zone.as_str()).filter(|zone| !zone.is_empty())
     }
 
-    /// What a member does now, with its role unless that is obvious: `leader (preferred)`.
+    /// Appends the role to the member's current `state`, as in `leader (preferred)`. The role is omitted if it is the
+    /// default, or has the same name as the state.
     pub fn qualify(&self, state: &str) -> String {
         let is_obvious = self.role == Default::default() || self.role.name() == state;
         if is_obvious { state.into() } else { format!("{state} ({})", self.role) }

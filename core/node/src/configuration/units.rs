@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn durations_have_units_from_nanoseconds_to_weeks() {
-        for (text, span) in [
+        for (text, expected) in [
             ("0", Nanos::ZERO),
             ("500ms", Nanos::millis(500)),
             ("90s", Nanos::secs(90)),
@@ -138,11 +138,11 @@ mod tests {
             ("1d", Nanos::secs(86_400)),
             ("2w", Nanos::secs(1_209_600)),
             ("98.9ms", Nanos::micros(98_900)),
-            ("0.1ns", Nanos::nanos(1)),
+            ("0.1ns", Nanos(1)),
             ("18446744073709551615ns", Nanos(u64::MAX)),
         ] {
-            assert_eq!((duration(text), duration_or_seconds(text)), (Ok(span), Ok(span)), "{text}");
-            assert_eq!(duration(&span.to_string()), Ok(span));
+            assert_eq!((duration(text), duration_or_seconds(text)), (Ok(expected), Ok(expected)), "{text}");
+            assert_eq!(duration(&expected.to_string()), Ok(expected));
         }
         for text in ["", "ms", "-1s", "+1s", "5M", "1m30", "30m1h", "1s1s", "1.s", ".5s", "1.2.3s", "1,5s", "1e3s"] {
             assert_eq!(duration_or_seconds(text), Err(UnitError::NotDuration), "{text}");

@@ -3,16 +3,16 @@
 //! The sender reports each transmission (a *flight*) and its acknowledgement. The send window does not know what the
 //! bottleneck is, so the same code serves a link and the whole path of a commit.
 //!
-//! - A flight has *queued* for as long as it took more than the quickest flight to arrive. The rest of its round trip
-//!   is the *base delay*. The receiver's clock dates the arrival, as in LEDBAT. So an acknowledgement that waits behind
-//!   the data of the opposite direction does not shrink this window.
+//! - The *queueing delay* of a flight is how much longer it took to arrive than the fastest flight. The rest of its
+//!   round trip is the *base delay*. The arrival time is taken from the receiver's clock, as in LEDBAT, so that an
+//!   acknowledgement that waits behind the data of the opposite direction does not shrink this window.
 //! - The send window is what the bottleneck moves in the *permitted delay*: a multiple of the base delay, plus a
 //!   target. So it reaches the bandwidth-delay product of a path, however slow that path is.
 //! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
 //!   at any rate.
-//! - A path that has become slower looks like a queue. So while flights queue, the window *drains* now and then, as in
-//!   BBR, and a flight that travels alone measures the path again. These times are aligned to the clock, so that the
-//!   windows of a member drain together.
+//! - A path that has become slower looks like a queue. So while flights queue, the window is *drained* periodically, as
+//!   in BBR: it shrinks until one flight travels alone and measures the path again. Drains are aligned to the clock, so
+//!   that all windows of a member drain at the same time.
 //! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
 //!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
 //!   where other users can overtake it.
@@ -30,12 +30,13 @@ use alloc::collections::VecDeque;
 pub const SEND_WINDOW_MIN: u64 = 4 << 10;
 /// The send window before the first acknowledgement, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
-/// A new link is assumed to carry this many bytes per second. A heartbeat may wait behind a whole piece, which is a
-/// quarter of the window. So the first window is at most two election timeouts of this rate.
+/// A new link is assumed to carry this many bytes per second. A heartbeat may wait behind a whole chunk, which is a
+/// quarter of the window. So the initial window is at most what this rate carries in two election timeouts.
 const SLOW_LINK_RATE: u64 = 50_000;
 /// A send window drains at most once in a *period* of this many election timeouts.
 const PERIOD_TIMEOUTS: u64 = 4;
-/// At least this many base delays lie between two drains, because each leaves the bottleneck idle for two.
+/// Two drains are at least this many base delays apart, because each drain leaves the bottleneck idle for two base
+/// delays.
 const DRAIN_DISTANCE: u64 = 16;
 /// One flight raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
 const RATE_GROWTH_DIVISOR: u64 = 4;
@@ -49,12 +50,12 @@ const NANOS_PER_SECOND: u64 = Nanos::secs(1).0;
 /// What the flights of a send window pass through.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Path {
-    /// One direction of a link. Its queue may add half of the base delay. That delay includes the queue of the other
-    /// direction, so with a whole one the two queues would raise each other without end.
+    /// One direction of a link. Its queue may add half of the base delay. The base delay includes the queue of the
+    /// opposite direction, so if a queue could add a whole base delay, the two queues would keep enlarging each other.
     Link,
-    /// Links and disks. A flight that just misses a sync takes two base delays. A slow path gets up to a third, or the
-    /// window would hardly grow. Its window also has at least [`SEND_WINDOW_MIN`] for each target delay in the base
-    /// delay.
+    /// The whole path of a commit, through links and disks. Two base delays are permitted, because a flight that just
+    /// misses a sync takes that long. A slow path is permitted up to three, because its window would otherwise hardly
+    /// grow. The window is also at least [`SEND_WINDOW_MIN`] times the ratio of the base delay to the target delay.
     Commit,
 }
 
@@ -80,14 +81,15 @@ pub(crate) struct SendWindow {
     /// The shortest time from sending to arrival since `measured_at`, in nanoseconds. It includes the offset between
     /// the two clocks.
     transit_min: i64,
-    /// The shortest round trip since then.
+    /// The shortest round trip since `measured_at`.
     delay_min: Nanos,
     measured_at: Time,
     /// The base delay of the last acknowledged flight.
     base: Nanos,
-    /// Whether that flight has queued for more than two thirds of the permitted time.
+    /// Whether the last acknowledged flight queued for more than two thirds of the permitted queueing time.
     has_queue: bool,
-    /// Its delay, if that exceeds a period and the next drain has yet to show whether a queue is the cause. Else zero.
+    /// The delay of the last acknowledged flight, if it exceeds a period and the next drain has yet to show whether a
+    /// queue is the cause. Otherwise zero.
     unexplained_delay: Nanos,
     /// The send window is short until this time.
     short_until: Time,
@@ -113,7 +115,7 @@ impl SendWindow {
         };
         Self {
             path,
-            target: target.max(Nanos::nanos(1)),
+            target: target.max(Nanos(1)),
             election_timeout,
             limit_max,
             limit: initial,
@@ -148,14 +150,16 @@ impl SendWindow {
         self.flights.front().map(|flight| flight.number)
     }
 
-    /// How long that flight has been under way.
+    /// How long the oldest unacknowledged flight has been in flight.
     pub fn oldest_age(&self, now: Time) -> Nanos {
         self.flights.front().map_or(Nanos::ZERO, |flight| now.since(flight.at))
     }
 
-    /// The time that the path takes without a queue. If it has just become slow, only the latest flights show that.
+    /// The time that the path takes without a queue. If the path has just become slow, only the latest flights show
+    /// that, so their delays count too.
     pub fn latency(&self, now: Time) -> Nanos {
-        // Behind a known bottleneck, an old flight means a queue.
+        // If a bottleneck is known, an unacknowledged flight is old because of a queue, and says nothing about the
+        // latency.
         let newest = self.flights.back().filter(|_| self.bottleneck_rate.is_none());
         let newest_age = newest.map_or(Nanos::ZERO, |flight| now.since(flight.at));
         self.base.max(newest_age).max(self.unexplained_delay)
@@ -197,8 +201,8 @@ impl SendWindow {
         self.in_flight += bytes;
     }
 
-    /// Acknowledges all flights up to `number`. They have `arrived` by the receiver's clock, which may have any offset.
-    /// Without such a clock, they arrive `now`.
+    /// Acknowledges all flights up to `number`. `arrived` is their arrival time by the receiver's clock, which may have
+    /// any offset. A caller that does not know the receiver's time passes `now`.
     #[inline]
     pub fn acknowledge(&mut self, now: Time, number: u64, arrived: Time) {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
@@ -213,10 +217,11 @@ impl SendWindow {
             }
             self.transit_min = self.transit_min.min(transit);
             self.delay_min = self.delay_min.min(delay);
-            // Acknowledgements leave a queue in bursts. Without a bound, each burst would cause a larger one.
+            // Acknowledgements leave a queue in bursts. Without an upper bound on the base delay, each burst would
+            // cause a larger one.
             let base_max = self.delay_min.times(2) + self.target;
             self.base = Nanos(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
-            self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Nanos::nanos(1)));
+            self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Nanos(1)));
         }
     }
 
@@ -237,7 +242,8 @@ impl SendWindow {
         Time(now.0 - now.0 % self.period().0) > self.measured_at + self.base.times(DRAIN_DISTANCE)
     }
 
-    /// Records that `total` bytes were in flight, and that the last of them was acknowledged after `delay`.
+    /// Adapts the window after an acknowledgement: `total` bytes were in flight, and the last of them was acknowledged
+    /// after `delay`.
     fn resize(&mut self, now: Time, total: u64, delay: Nanos) {
         let (slack, floor) = match self.path {
             Path::Link => (Nanos(self.base.0 / 2), 0),
@@ -262,7 +268,8 @@ impl SendWindow {
         self.limit = self.limit.max(2 * total).max(floor).min(self.capacity);
         self.has_queue = delay.times(3) > self.base + permitted.times(2);
         self.unexplained_delay = if delay > self.period() && self.is_draining(now) { delay } else { Nanos::ZERO };
-        // A large flight may fill the bottleneck alone. But if it takes very long, the path may be merely slow.
+        // A single large flight may saturate the bottleneck without a queue. But if the flight takes very long, the
+        // cause may be a high latency instead.
         let is_saturated = loads_bottleneck
             && self.unexplained_delay == Nanos::ZERO
             && (self.has_queue || (self.target..self.election_timeout.times(2)).contains(&delay));
@@ -311,8 +318,8 @@ mod tests {
         fn run(&mut self, rate: u64, base: Nanos) -> (u64, Nanos) {
             const BYTES: u64 = 2 << 10;
             let end = self.now + Nanos::secs(4);
-            let mut moved = 0;
-            let mut longest = Nanos::ZERO;
+            let mut bytes_sent = 0;
+            let mut longest_delay = Nanos::ZERO;
             while self.now < end {
                 while self.window.in_flight() + BYTES <= self.window.limit(self.now) {
                     self.sent += 1;
@@ -323,10 +330,10 @@ mod tests {
                 let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
                 self.now = self.now.max(acknowledged_at);
                 self.window.acknowledge(self.now, self.window.oldest().unwrap(), self.now);
-                moved = moved + BYTES;
-                longest = longest.max(self.now.since(sent_at));
+                bytes_sent += BYTES;
+                longest_delay = longest_delay.max(self.now.since(sent_at));
             }
-            (100 * moved / (4 * rate), longest)
+            (100 * bytes_sent / (4 * rate), longest_delay)
         }
     }
 
@@ -341,9 +348,9 @@ mod tests {
             while sender.now < drained_at {
                 sender.run(rate, base);
             }
-            let (used, longest) = sender.run(rate, base);
-            assert!(used >= 85, "{used} % of {rate} bytes per second");
-            assert!(longest <= base.times(3) + TARGET.times(4), "{longest} at {rate} bytes per second");
+            let (utilization, longest_delay) = sender.run(rate, base);
+            assert!(utilization >= 85, "{utilization} % of {rate} bytes per second");
+            assert!(longest_delay <= base.times(3) + TARGET.times(4), "{longest_delay} at {rate} bytes per second");
             let estimate = sender.window.time_for(rate).unwrap();
             assert!((Nanos::millis(800)..Nanos::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
@@ -355,12 +362,13 @@ mod tests {
         let rate = 50_000_000;
         let base = Nanos::millis(2);
         sender.window.shorten(Time::ZERO + Nanos::secs(3));
-        let (used, longest) = sender.run(rate, base);
-        assert!(used >= 95 && longest.times(3) < TARGET, "{used} % with {longest}");
+        let (utilization, longest_delay) = sender.run(rate, base);
+        assert!(utilization >= 95 && longest_delay.times(3) < TARGET, "{utilization} % with {longest_delay}");
         assert!(sender.run(rate, base).1 > TARGET, "the send window grows again");
     }
 
-    /// A send window after one flight at a time, each with its bytes and its milliseconds.
+    /// A send window after these flights were sent one at a time. Each flight is given as its size in bytes and its
+    /// round trip in milliseconds.
     fn after_flights(flights: &[(u64, u64)]) -> SendWindow {
         let Sender { mut window, mut now, .. } = Sender::new();
         for (number, (bytes, millis)) in (1..).zip(flights) {

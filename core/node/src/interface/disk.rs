@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 /// A file in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum FileId {
-    /// The file `identity`: six copies of a record with the disk's id, the promised view, and the files in use.
+    /// The file `identity`: six copies of a record with the id of the data directory, the promised view, and the files
+    /// in use.
     Identity,
     /// The file `log/<number>.seg`.
     Segment(u64),

@@ -10,21 +10,22 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// A disk operation failed, so it is unknown what is durable.
     Disk { file: FileId, error: DiskError },
-    /// The peer `by` has met a later start of this disk, which it need not remember: see `Options::has_syncs`.
+    /// The peer `by` has seen a later incarnation of this member. The data directory need not remember that
+    /// incarnation, so this does not prove it an old copy: see `Options::has_syncs`.
     Superseded { by: NodeId },
     /// This node's state differs from the state of so many members that no majority can agree with this node.
     State {
         /// The states differ after applying this index.
         index: Index,
     },
-    /// A configuration change has removed this member's disk from the cluster, and the voters of `epoch` no longer need
-    /// its data.
+    /// A configuration change has removed this member from the cluster, and the voters of `epoch` no longer need its
+    /// data.
     Removed { epoch: Epoch },
-    /// This member has no room for the cluster's state and history.
+    /// This member does not have enough memory or disk space for the cluster's state and history.
     TooSmall,
     /// Data in memory does not match its checksum.
     Memory,
-    /// A peer has refused this program, because the cluster's service has a newer version.
+    /// A peer has rejected the link, because the cluster uses a newer version of the service than this binary supports.
     Outdated { version: u32 },
 }
 
@@ -36,9 +37,9 @@ impl fmt::Display for Fault {
                 "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops. \
                  Check the disk, then start this member again"
             ),
-            Fault::Superseded { by } => write!(
+            Fault::Superseded { by: peer } => write!(
                 f,
-                "{by} has seen a newer process of this member, so this one stops. Unless a copy of the member runs \
+                "{peer} has seen a newer process of this member, so this one stops. Unless a copy of the member runs \
                  elsewhere, start it again"
             ),
             Fault::State { index } => write!(

@@ -35,12 +35,12 @@ pub enum Input {
     Link { peer: NodeId, up: bool },
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
-    /// Backpressure: the buffer of answers for a client is full, or has drained again. While the buffer is full, the
+    /// Backpressure: the buffer of responses for a client is full, or has drained again. While the buffer is full, the
     /// node holds back the client's reads. Limiting the requests would not be enough, because a short query may have a
-    /// long result. A driver that never sends this input must queue every answer itself.
+    /// long result. A driver that never sends this input must queue every response itself.
     FlowControl {
         connection: ConnectionId,
-        /// Whether the client can take more answers.
+        /// Whether the client can take more responses.
         open: bool,
     },
     /// A client's connection was closed.
@@ -51,11 +51,11 @@ pub enum Input {
     Wake,
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
-    /// The disk has begun to refuse all writes, or has begun to accept writes again. Pending operations complete only
+    /// The disk has begun to reject all writes, or has begun to accept writes again. Pending operations complete only
     /// once the disk accepts writes, which may never happen. A driver sends this input as soon as it notices a problem,
     /// such as a deleted data directory, because the node itself would notice only with its next write.
     DiskBlocked {
-        /// Whether the disk refuses writes.
+        /// Whether the disk rejects writes.
         blocked: bool,
     },
     /// A snapshot, or a segment that is no longer written, has disappeared. The node replaces it. Without this input,
@@ -65,13 +65,13 @@ pub enum Input {
     /// [`Outbox`](crate::wire::Outbox) tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends this input before the other inputs of each loop
-    /// iteration. The input causes no output. A leader stamps its batches with this time, and a cluster that was
-    /// restored from a backup derives its first revision from this time.
+    /// iteration. The input causes no output. A leader uses this time for the timestamps of its batches, and a cluster
+    /// that was restored from a backup derives its first revision from it.
     TimeOfDay { unix_ns: u64 },
-    /// A `Hello` has arrived on a new connection, but its member has a link already. The driver keeps the link, and
-    /// holds the connection until [`Output::Newcomer`].
+    /// A `Hello` has arrived on a new connection from a member that already has a link. The driver keeps the existing
+    /// link, and holds the new connection until the node decides with [`Output::Newcomer`].
     Newcomer(Box<Hello>),
-    /// Begins or ends a quarantine that the [`Gate`](crate::lifecycle::Gate) has decided.
+    /// Enters (`Some`) or leaves (`None`) quarantine, as decided by the [`Gate`](crate::lifecycle::Gate).
     Quarantine(Option<Quarantine>),
 }
 
@@ -101,8 +101,9 @@ pub enum Output {
     Fence(Fault),
     /// The node has shut down. No output follows.
     Stopped,
-    /// Send `rejection` on the connection that is held for this start. Without a refusal, make that connection the link,
-    /// and deliver its `Hello`.
+    /// The decision about the connection that the driver holds for this `start` of `peer`, after [`Input::Newcomer`].
+    /// If there is a `rejection`, send it on that connection. Otherwise make that connection the link, and deliver its
+    /// `Hello`.
     Newcomer { peer: NodeId, start: Start, rejection: Option<Box<PeerMessage>> },
 }
 
@@ -120,10 +121,9 @@ impl Output {
     /// Appends the output that `make` builds.
     ///
     /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. The generated
-    /// code then copies the output into the vector. This copy reads memory in wider pieces than those in which the
-    /// output has just been written. That defeats the processor's store-to-load forwarding, so the processor stalls
-    /// several times for each request. This function avoids that: the space is reserved first, and the output is built
-    /// in place.
+    /// code then copies the output into the vector. The loads of this copy are wider than the stores that have just
+    /// written the output. That defeats the CPU's store-to-load forwarding, so the CPU stalls several times for each
+    /// request. This function avoids that: the space is reserved first, and the output is built in place.
     #[inline(always)]
     pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));

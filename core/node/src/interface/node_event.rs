@@ -32,11 +32,11 @@ pub enum NodeEvent {
         /// The first index that the epoch decides.
         first: Index,
     },
-    /// The cluster is bootstrapped: the disks of all initial members are known.
+    /// The cluster is bootstrapped: the data directory ids of all initial members are known.
     Bootstrapped { cluster: ClusterId },
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
-    /// A link with another member was refused.
+    /// A link with another member was rejected.
     LinkRejected { peer: NodeId, why: LinkRejection },
     /// An input was ignored.
     Ignored(Ignored),
@@ -57,7 +57,7 @@ pub enum NodeEvent {
     /// The recovered range is committed, and the leader accepts new requests.
     WindowOpened {
         view: View,
-        /// The commit index at that moment.
+        /// The commit index at that time.
         commit_index: Index,
     },
     /// A leader or candidate gave up its view.
@@ -99,7 +99,7 @@ pub enum NodeEvent {
     Repeated { session: SessionId, sequence: Sequence },
     /// A session expired.
     Expired { session: SessionId },
-    /// The queued reads now wait until a quorum answers a round of heartbeats that is sent after this event.
+    /// The queued reads now wait until a quorum acknowledges a round of heartbeats that is sent after this event.
     ReadQueued {
         /// The index that must be applied first.
         index: Index,
@@ -115,7 +115,7 @@ pub enum NodeEvent {
         /// The last missing index.
         to: Index,
     },
-    /// A proposal was retransmitted, because too few members had answered.
+    /// A proposal was retransmitted, because too few members had responded.
     Retransmitted { index: Index },
     /// The leader queued commands that a follower forwarded.
     ForwardQueued {
@@ -128,7 +128,8 @@ pub enum NodeEvent {
     /// In thrifty mode, a proposal goes to one quorum first. That quorum was too slow, so the proposal now goes to all
     /// members.
     Widened { index: Index },
-    /// The leader begins to hand over, because this member has a better role.
+    /// The leader begins to transfer its leadership to `to`, because that member's configured role makes it a better
+    /// leader.
     HandingOver { to: NodeId },
     /// A delegate was too slow, and the leader gave the proposal to another delegate.
     Reassigned {
@@ -138,9 +139,9 @@ pub enum NodeEvent {
         /// The new delegate or, as a last resort, the leader itself.
         to: NodeId,
     },
-    /// A phase 1 quorum has answered a quorum read. The read is evaluated once index `high` is applied here.
+    /// A phase 1 quorum has responded to a quorum read. The read is evaluated once index `high` is applied here.
     QuorumReadConfirmed {
-        /// The highest index in any answer.
+        /// The highest index in any response.
         high: Index,
         /// The commit index of this node.
         commit_index: Index,
@@ -184,7 +185,7 @@ pub enum NodeEvent {
         /// Hash of the snapshot's state.
         state_hash: u64,
     },
-    /// The transfer of a snapshot was aborted: the snapshot is damaged or no longer needed.
+    /// The transfer of a snapshot was aborted: the snapshot is corrupt or no longer needed.
     TransferAborted {
         /// The last index that the snapshot covers.
         index: Index,
@@ -195,7 +196,7 @@ pub enum NodeEvent {
         /// The states were compared after applying this index.
         index: Index,
     },
-    /// A leader answers a read without a heartbeat, because it holds a lease.
+    /// A leader serves a read without a heartbeat, because it holds a lease.
     LeaseRead {
         /// The index that must be applied first.
         index: Index,
@@ -205,7 +206,7 @@ pub enum NodeEvent {
         /// When the lease expired, by the leader's clock.
         at: Time,
     },
-    /// A leader answered a follower's request for a read index.
+    /// A leader responded to a follower's request for a read index.
     ReadIndexServed {
         to: NodeId,
         /// The index that the follower must apply first.
@@ -214,7 +215,7 @@ pub enum NodeEvent {
     /// The disk has no space for this file. The node continues without the file and retries later.
     DiskFull { file: FileId },
     /// A batch or a group of reads was slow: its first request waited for [`crate::options::Options::slow_request`] or
-    /// longer. The spans `queue`, `sync` and `consensus` are consecutive. `consensus` ends at this event, when the
+    /// longer. The durations `queue`, `sync` and `consensus` are consecutive. `consensus` ends at this event, when the
     /// batch is executed or the reads are confirmed.
     Slow {
         /// The index of the batch, or the index that the reads must see.
@@ -230,35 +231,36 @@ pub enum NodeEvent {
         /// Time from then until the batch was committed and executed, or the reads were confirmed.
         consensus: Nanos,
     },
-    /// A command was refused because of overload: its expected wait in the queue was too long, or it timed out in the
+    /// A command was rejected because of overload: its expected wait in the queue was too long, or it timed out in the
     /// queue.
     Shed,
-    /// An operator asks for a leadership transfer, a configuration change, or a block of a snapshot.
+    /// An operator requests a leadership transfer, a configuration change, or a block of a snapshot.
     Admin {
         caller: Caller,
         request: Box<Admin>,
-        /// The client's connection, and the tag that the answer will carry. `None` if another member has forwarded the
-        /// request.
+        /// The client's connection, and the tag that the response will carry. `None` if another member has forwarded
+        /// the request.
         client: Option<(ConnectionId, u64)>,
     },
-    /// Work was split, deferred or refused because of this limit.
+    /// Work was split, deferred or rejected because of this limit.
     LimitReached(Limit),
     /// A batch that was evicted from memory cannot be read from the disk. A snapshot will replace it.
     BatchUnreadable { index: Index },
-    /// A file is damaged or missing. The node replaces it.
+    /// A file is corrupt or missing. The node replaces it.
     Corrupted { file: FileId },
     /// The node executed a request that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
-    /// Access control refused a request.
+    /// Access control denied a request.
     Denied { caller: Caller, denial: crate::caller::permissions::Denial, request: Box<str> },
-    /// The node begins to execute a batch that is stamped with a time of day. The resulting changes get their times and
-    /// authors from this batch.
+    /// The node begins to execute a batch whose timestamp includes a time of day. The resulting changes get their times
+    /// and authors from this batch.
     Timed { batch: Batch },
-    /// The node answers a read that belongs in the audit log.
+    /// The node serves a read that belongs in the audit log.
     AuditedRead { caller: Caller, what: Box<str> },
     /// The node begins to execute a batch that sets the capacities of the voters.
     Resized { batch: Batch },
-    /// The node is in quarantine. If the reason has a mark, that is durable.
+    /// The node is in quarantine. If the reason is one that is recorded in the identity file, that record is durable by
+    /// now.
     Quarantined(crate::message::Quarantine),
 }
 
@@ -271,7 +273,7 @@ pub enum Ignored {
     Unverified,
     /// The sender is not a member, or is this node itself.
     NotAMember,
-    /// The message answers a request that is no longer pending.
+    /// The message responds to a request that is no longer pending.
     Unsolicited,
     /// The message belongs to an old view.
     OldView,
@@ -282,13 +284,13 @@ pub enum Ignored {
     /// An index of zero, an inverted range, or an index beyond any window.
     OutOfRange,
     Duplicate,
-    /// A peer has refused a link, but the refusal is meant for another incarnation of this node.
+    /// A peer has rejected a link, but the rejection is meant for another incarnation of this node.
     OtherIncarnation,
     /// The input reports the completion of an unknown disk operation.
     UnknownOp,
-    /// The node cannot answer the request, because its log is incomplete.
+    /// The node cannot respond to the request, because its log is incomplete.
     Incomplete,
-    /// A candidate asked for a promise while a leader may still hold a lease that this node has granted.
+    /// A candidate requested a promise while a leader may still hold a lease that this node has granted.
     Leased,
 }
 
@@ -297,15 +299,15 @@ pub enum Ignored {
 pub enum StepDown {
     /// A message arrived from the leader of a higher view.
     HigherView,
-    /// No phase 2 quorum answered within an election timeout.
+    /// No phase 2 quorum responded within an election timeout.
     NoQuorum,
-    /// The disk did not answer within an election timeout.
+    /// The disk did not complete a write within an election timeout.
     DiskStalled,
     /// A peer promised a higher view, which ended the candidacy.
     HigherPromise,
     /// The leader continues in a higher view of its own.
     Renewed,
-    /// No phase 1 quorum answered within an election timeout.
+    /// No phase 1 quorum responded within an election timeout.
     TimedOut,
     /// For a leader: another leader has committed a batch that this node did not propose. For a candidate: a peer's
     /// promise shows that the candidate's log is too far behind.

@@ -6,7 +6,7 @@
 //!                   <--------- crc covers these ------------->
 //! ```
 //! The first four fields have the same layout in every version of the format, so a block of another version is never
-//! mistaken for a damaged one.
+//! mistaken for a corrupt one.
 
 use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};
@@ -24,7 +24,7 @@ pub(super) enum Block<T> {
     Good(T),
     /// Valid, but of another version of the format.
     OtherVersion(u32),
-    /// Damaged, torn, or lacking the expected magic number.
+    /// Corrupt, torn, or lacking the expected magic number.
     Bad,
 }
 
@@ -43,8 +43,9 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
 
 /// Decodes a block. The input may be arbitrary bytes.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
-    let u32_at =
-        |at: usize| block.get(at..at + 4).map_or(0, |word| u32::from_le_bytes(word.try_into().expect("four bytes")));
+    let u32_at = |offset: usize| {
+        block.get(offset..offset + 4).map_or(0, |field| u32::from_le_bytes(field.try_into().expect("four bytes")))
+    };
     let end = FRAME_HEADER_BYTES.saturating_add(u32_at(12) as usize);
     if block.len() != BLOCK_BYTES
         || block[..4] != magic

@@ -1,10 +1,10 @@
-//! Formats the disk of an initial member when a cluster is restored from a backup.
+//! Formats the data directory of an initial member when a cluster is restored from a backup.
 //!
 //! Each member of such a cluster starts with the same snapshot. If one member had a different backup, or none, the logs
 //! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
-//! *origin*) forms the upper half of the disk's nonce (its random id). The origin is also included in the *genesis
-//! hash*, which otherwise covers only the cluster's first configuration. Members with different genesis hashes refuse
-//! each other's links, and without links they cannot bootstrap a cluster.
+//! *origin*) forms the upper half of the data directory's random id (its *nonce*). The origin is also included in the
+//! *genesis hash*, which otherwise covers only the cluster's first configuration. Members with different genesis hashes
+//! reject each other's links, and without links they cannot bootstrap a cluster.
 
 use super::{Identity, identity, snapshot::SnapshotBuilder};
 use crate::{
@@ -14,18 +14,18 @@ use crate::{
     service::hash_words,
 };
 
-/// The genesis hash of a disk that has this nonce and was restored from a backup.
+/// The genesis hash of a data directory that has this nonce and was restored from a backup.
 fn genesis_hash(configuration_hash: u64, nonce: DataDirectoryId) -> u64 {
     hash_words([configuration_hash, (nonce.0 >> 64) as u64])
 }
 
-/// Whether `genesis` is the genesis hash of a restored disk with this configuration and nonce.
+/// Whether `genesis` is the genesis hash of a restored data directory with this configuration and nonce.
 pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DataDirectoryId) -> bool {
     genesis == genesis_hash(configuration_hash, nonce)
 }
 
-/// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial_nonce`: the
-/// nonce of one of that cluster's initial disks.
+/// The nonce of a data directory that joins a restored cluster. Its upper half, the origin, is taken from
+/// `initial_nonce`: the nonce of one of that cluster's initial members.
 pub(super) fn joining_nonce(initial_nonce: DataDirectoryId, random: u128) -> DataDirectoryId {
     DataDirectoryId(initial_nonce.0 >> 64 << 64 | random >> 64)
 }
@@ -36,13 +36,13 @@ pub(super) fn joining_nonce(initial_nonce: DataDirectoryId, random: u128) -> Dat
 #[derive(Clone, Debug)]
 pub struct RestoreFormatter {
     identity: Identity,
-    draft: SnapshotBuilder,
+    builder: SnapshotBuilder,
 }
 
 impl RestoreFormatter {
-    /// Returns the formatter, and the operation that creates the snapshot file. `random` distinguishes this disk from
-    /// all others with the same `origin`. The snapshot holds the state after applying `index`, in blocks of
-    /// `block_bytes` bytes.
+    /// Returns the formatter, and the operation that creates the snapshot file. `random` distinguishes this data
+    /// directory from all others with the same `origin`. The snapshot holds the state after applying `index`, in blocks
+    /// of `block_bytes` bytes.
     pub fn begin(
         node: NodeId,
         (origin, random): (u64, u64),
@@ -52,22 +52,22 @@ impl RestoreFormatter {
     ) -> (Self, DiskAction) {
         let nonce = DataDirectoryId(u128::from(origin) << 64 | u128::from(random));
         let identity = Identity::blank(node, nonce, genesis_hash(configuration.genesis_hash(), nonce));
-        let (draft, create) = SnapshotBuilder::begin(&identity, index, (state_hash, 0), block_bytes, None);
-        (Self { identity, draft }, create)
+        let (builder, create) = SnapshotBuilder::begin(&identity, index, (state_hash, 0), block_bytes, None);
+        (Self { identity, builder }, create)
     }
 
-    /// The identity that the disk will have.
+    /// The identity that the data directory will have.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
     /// The operation that writes the next block of the snapshot.
     pub fn block(&mut self, data: &[u8]) -> DiskAction {
-        self.draft.append(data)
+        self.builder.append(data)
     }
 
     /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
     pub fn finish(self) -> DiskAction {
-        identity::create(self.identity, Some(self.draft.meta()))
+        identity::create(self.identity, Some(self.builder.meta()))
     }
 }

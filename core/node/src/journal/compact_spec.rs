@@ -1,5 +1,6 @@
-//! The encoding of a configuration in the identity. Explicit quorums and roles name their members by position
-//! instead of by id. With high ids the quorums would take 2.5 KB, and the largest identity would not fit its block.
+//! A compact encoding of a configuration, for the identity file. Explicit quorums and roles refer to members by their
+//! position in the member list instead of by id. With high ids the quorums would take 2.5 KB, and the largest identity
+//! would not fit into its block.
 
 use crate::{
     configuration::{ConfigurationSpec, role::ConfiguredRole},
@@ -9,26 +10,28 @@ use crate::{
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(super) fn serialize<W: Serializer>(draft: &ConfigurationSpec, serializer: W) -> Result<W::Ok, W::Error> {
-    let roles: Vec<ConfiguredRole> = draft.members.iter().map(|id| draft.role(*id)).collect();
-    let rest = ConfigurationSpec { roles: BTreeMap::new(), ..draft.clone() };
-    (rename(rest, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
+pub(super) fn serialize<W: Serializer>(spec: &ConfigurationSpec, serializer: W) -> Result<W::Ok, W::Error> {
+    let roles: Vec<ConfiguredRole> = spec.members.iter().map(|id| spec.role(*id)).collect();
+    let without_roles = ConfigurationSpec { roles: BTreeMap::new(), ..spec.clone() };
+    (rename(without_roles, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationSpec, D::Error> {
-    let (mut draft, roles): (ConfigurationSpec, Vec<ConfiguredRole>) = Deserialize::deserialize(deserializer)?;
-    draft.roles = draft.members.iter().copied().zip(roles).filter(|(_, role)| *role != ConfiguredRole::Voter).collect();
-    Ok(rename(draft, |members, position| members.iter().nth(position.0.into())))
+    let (mut spec, roles): (ConfigurationSpec, Vec<ConfiguredRole>) = Deserialize::deserialize(deserializer)?;
+    spec.roles = spec.members.iter().copied().zip(roles).filter(|(_, role)| *role != ConfiguredRole::Voter).collect();
+    Ok(rename(spec, |members, position| members.iter().nth(position.0.into())))
 }
 
-fn rename(mut draft: ConfigurationSpec, name: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationSpec {
-    let members = draft.members.iter().copied().collect();
-    if let QuorumSpec::Explicit { phase2, phase1 } = &mut draft.quorum {
+/// Translates the members of explicit quorums from ids to positions or back. `translate` gets the set of all members,
+/// and the id or position to translate.
+fn rename(mut spec: ConfigurationSpec, translate: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationSpec {
+    let members = spec.members.iter().copied().collect();
+    if let QuorumSpec::Explicit { phase2, phase1 } = &mut spec.quorum {
         for set in phase2.iter_mut().chain(phase1) {
-            *set = set.iter().filter_map(|id| name(members, id)).collect();
+            *set = set.iter().filter_map(|id| translate(members, id)).collect();
         }
     }
-    draft
+    spec
 }
 
 #[cfg(test)]
@@ -43,7 +46,8 @@ mod tests {
     };
     use alloc::vec;
 
-    /// For the manifest, for the rest of a slot, and for the longest numbers in a configuration.
+    /// The space in a block that is reserved for the manifest, for the other fields of a slot, and for the longest
+    /// encodings of the numbers in a configuration, in that order.
     const RESERVED_BYTES: usize = 1137 + 118 + 26;
 
     #[test]
@@ -56,11 +60,12 @@ mod tests {
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
         let roles = members.iter().map(|id| (*id, ConfiguredRole::Preferred)).collect();
-        let draft = ConfigurationSpec { members, roles, quorum, application, ..Default::default() };
+        let spec = ConfigurationSpec { members, roles, quorum, application, ..Default::default() };
         let promised = View { round: u64::MAX, node };
         let first = Index(u64::MAX);
         let disks = vec![disk; MEMBERS_MAX];
-        let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
+        let sighting =
+            Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
         let identity = Identity {
             node,
             nonce: disk,
@@ -68,10 +73,10 @@ mod tests {
             promised,
             genesis: u64::MAX,
             bootstrapped: Some((ClusterId(u128::MAX), disks.clone())),
-            entered: Some(EnteredEpoch { first, draft, disks, is_removed: false }.into()),
-            lineage: Lineage { tokens: vec![u32::MAX; STARTS_MAX], sightings: vec![seen; MEMBERS_MAX] },
+            entered: Some(EnteredEpoch { first, draft: spec, disks, is_removed: false }.into()),
+            lineage: Lineage { tokens: vec![u32::MAX; STARTS_MAX], sightings: vec![sighting; MEMBERS_MAX] },
         };
-        let mut room = [0; BLOCK_BYTES - RESERVED_BYTES];
-        assert_eq!(postcard::from_bytes(postcard::to_slice(&identity, &mut room).unwrap()), Ok(identity));
+        let mut buffer = [0; BLOCK_BYTES - RESERVED_BYTES];
+        assert_eq!(postcard::from_bytes(postcard::to_slice(&identity, &mut buffer).unwrap()), Ok(identity));
     }
 }

@@ -57,13 +57,13 @@ pub enum JournalError {
         wanted: u64,
     },
 
-    /// `ios recover seal` has sealed the disk, so its member never votes again.
+    /// `ios recover seal` has sealed the data directory, so its member never votes again.
     #[error(
         "the data directory is sealed for a recovery, so this member never votes again. Repeat the takeover if it \
          was interrupted, or go on with `ios recover build`"
     )]
     Sealed,
-    /// A segment was written on another disk.
+    /// A segment was written in another data directory.
     #[error(
         "{file} was written on another disk. Data directories cannot be mixed: put back the files that belong \
          here"

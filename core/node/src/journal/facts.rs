@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A piece of information that is stored on a disk.
+/// An item of information that is stored on a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fact {
     /// An acceptance with its payload.
@@ -32,7 +32,7 @@ pub enum Fact {
         index: Index,
         digest: Digest,
     },
-    /// The identity of the disk, including the member's promise.
+    /// The identity of the data directory, including the member's promise.
     Identity(Identity),
     /// A snapshot replaces everything up to its index.
     Snapshot(SnapshotMeta),

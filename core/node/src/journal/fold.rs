@@ -5,10 +5,12 @@
 //!   promise of its view was not durable. A committed batch overrides every acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
-//! * A commit record states the [log hash](Digest::chain) at its index. The batches between two known hashes are
-//!   committed only if their digests lead from the one to the other. So no damage makes it commit another batch.
-//! * A *loss* makes the indexes up to its bound uncertain, except those with a record in a later segment. It is over
-//!   once all of them are committed: no acceptance matters then.
+//! * A commit record contains the [log hash](Digest::chain) at its index. The batches between two known hashes count as
+//!   committed only if chaining their digests onto the first hash yields the second. So corruption can never make a
+//!   commit record commit a different batch.
+//! * A *loss* (records that are gone and cannot be identified) makes all indexes up to its bound uncertain, except
+//!   those that have a record in a later segment. The loss is ignored once all of these indexes are committed, because
+//!   no acceptance matters then.
 //! * As the committed prefix grows, its batches are offered to [`Replay::spill`], which may execute them so that they
 //!   can be evicted from memory. That is safe because no later record replaces a committed batch. Only the view and the
 //!   disk location of an evicted batch are kept.
@@ -28,13 +30,14 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// An index, and the log hash after it.
 type Prefix = (Index, u64);
 
+/// The state of the log, as far as its records have been replayed.
 pub(super) struct Fold<'r> {
     replay: &'r mut dyn Replay,
     /// A snapshot replaces this prefix.
     base: Prefix,
     /// Every index up to here has a committed batch, or at least its digest.
     committed: Prefix,
-    /// The commit records above `committed`.
+    /// The log hashes of the commit records above `committed`, by index.
     commits: BTreeMap<Index, u64>,
     commit_index: Index,
     /// The batches that were evicted from memory, starting at the index after `base`.
@@ -43,13 +46,14 @@ pub(super) struct Fold<'r> {
     /// The payload bytes of the records added to `entries`, minus those of the evicted batches.
     held_bytes: usize,
     entries: BTreeMap<Index, IndexState>,
-    /// Each segment that has lost records, with a bound of their indexes.
+    /// Each segment that has lost records, with an upper bound on the indexes of those records.
     losses: Vec<(u64, Index)>,
     promised: View,
     /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
 }
 
+/// What the records that were replayed so far say about one index.
 #[derive(Default)]
 struct IndexState {
     /// The segment with the newest record of this index.
@@ -87,14 +91,15 @@ impl<'r> Fold<'r> {
         self.base.0.plus(self.evicted.len() as u64)
     }
 
-    /// Notes that `segment` has lost records of indexes up to `through`.
+    /// Records that `segment` has lost records with indexes up to `through`.
     pub(super) fn lose(&mut self, segment: u64, through: Index) {
         self.losses.push((segment, through));
     }
 
     /// Replays the next record. `record` is `None` if its payload is lost.
     pub(super) fn replay(&mut self, header: &Header, record: Option<Record>) {
-        // A later epoch means that the node crashed while it entered that epoch, and has promised nothing there.
+        // Ignore a promise of a later epoch. It means that the node crashed while it was entering that epoch, before it
+        // had promised anything there.
         if header.promised.epoch() == self.promised.epoch() {
             self.promised = self.promised.max(header.promised);
         }
@@ -147,7 +152,8 @@ impl<'r> Fold<'r> {
 
     fn on_commit(&mut self, (index, hash): Prefix) {
         self.commit_index = self.commit_index.max(index);
-        // After a gap, the previous commit record is the only known hash.
+        // If there is a gap after the committed prefix, the previous commit record has the only known hash to chain
+        // from.
         if let Some((&from, &from_hash)) = self.commits.range(..index).next_back() {
             self.commit_between((from, from_hash), (index, hash));
         }
@@ -156,7 +162,8 @@ impl<'r> Fold<'r> {
         }
     }
 
-    /// Extends the committed prefix by one index, or commits the batches up to the next commit record.
+    /// Extends the committed prefix by one index, or commits the batches up to the next commit record. Returns `None`
+    /// if neither is possible.
     fn extend_committed(&mut self) -> Option<()> {
         let (index, hash) = self.committed;
         if self.commits.remove(&index).is_some_and(|recorded| recorded != hash) {
@@ -170,7 +177,8 @@ impl<'r> Fold<'r> {
         self.commit_between(self.committed, (to, to_hash))
     }
 
-    /// Commits the batches after one prefix, if they lead to the other.
+    /// Commits the batches after `from` up to `to`, if chaining their digests onto `from_hash` yields `to_hash`.
+    /// Otherwise returns `None`.
     fn commit_between(&mut self, (from, from_hash): Prefix, (to, to_hash): Prefix) -> Option<()> {
         let chain = |hash, index| Some(self.entries.get(&Index(index))?.newest_digest()?.chain(hash));
         (from.next().0..=to.0).try_fold(from_hash, chain).filter(|hash| *hash == to_hash)?;

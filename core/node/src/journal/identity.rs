@@ -1,4 +1,5 @@
-//! The identity file: the id of this disk, the highest view promised, and which log segments and snapshot are in use.
+//! The identity file: the id of this data directory, the highest view promised, and which log segments and snapshot are
+//! in use.
 //!
 //! The file has six slots of 4096 bytes, and each slot holds a copy of that state. An update writes slots 0 to 2 and
 //! syncs, then slots 3 to 5 and syncs; only then does the node act on the update. Whenever a crash occurs, the three
@@ -9,12 +10,13 @@
 //! and picks the one with the highest counter. The next update uses a counter above that of *every* readable slot, so
 //! that a single leftover slot of an interrupted update can never match a slot of a later update.
 //!
-//! After a crash, the second half may be torn, or in the page cache only. So a start first [writes it
-//! again](restore_second_half), before the next update puts the first half at risk. The state found when opening may
-//! still not be durable. Nothing relies on it until the first update of the new incarnation is durable.
+//! After a crash, the second half may be torn, or in the page cache only. So at startup the node first [writes that
+//! half again](restore_second_half), before the next update puts the first half at risk. The state found when opening
+//! may still not be durable. Nothing relies on it until the first update of the new incarnation is durable.
 //!
-//! The counter is the identity's *generation*. Every record names the generation that was durable when it was written.
-//! So a single later record exposes an identity that has lost an update.
+//! The counter is called the identity's *generation*. Every record in the log stores the generation that was durable
+//! when the record was written. So if the identity file has lost an update, any record written after that update
+//! reveals it.
 
 use super::{
     Identity, JournalError, SnapshotMeta,
@@ -53,7 +55,7 @@ pub(super) struct StoredIdentity {
     pub(super) oldest_segment: u64,
     /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
     pub(super) snapshot: Option<SnapshotMeta>,
-    /// The highest [level](crate::configuration::feature_level) of any data that might be in the directory.
+    /// The highest [feature level](crate::configuration::feature_level) of any data that might be in the directory.
     pub(super) level: u32,
 }
 
@@ -95,8 +97,8 @@ pub(super) fn create(identity: Identity, snapshot: Option<SnapshotMeta>) -> Disk
 }
 
 /// Opens the identity file. `genesis` is the hash of the cluster's first configuration. Fails if the file belongs to
-/// another node or configuration, or if the disk is sealed. Also returns
-/// the write that must be durable before the first update.
+/// another node or configuration, or if the data directory is sealed. Also returns the write that must be durable
+/// before the first update.
 pub(super) fn open(
     node: NodeId,
     genesis: u64,
@@ -126,17 +128,18 @@ pub(super) fn open(
     Ok((file, restoration))
 }
 
-/// The write that gives the second half three equal, durable copies. If two of its slots agree, they keep their bytes.
-/// Otherwise an update was interrupted there, so `picked` is durable in the first half.
-fn restore_second_half(image: &[u8], picked: &StoredIdentity) -> DiskAction {
-    let own = choose(image.get(SLOTS_PER_HALF * BLOCK_BYTES..).unwrap_or_default());
-    write_half(true, &block::encode(MAGIC, own.as_ref().map_or(picked, |half| &half.stored)).into())
+/// The write that makes the three slots of the second half equal and durable. If two of these slots agree, they are
+/// rewritten with the same bytes. Otherwise an update was interrupted in the second half, so `current` is durable in
+/// the first half, and is written instead.
+fn restore_second_half(image: &[u8], current: &StoredIdentity) -> DiskAction {
+    let second_half = choose(image.get(SLOTS_PER_HALF * BLOCK_BYTES..).unwrap_or_default());
+    write_half(true, &block::encode(MAGIC, second_half.as_ref().map_or(current, |half| &half.stored)).into())
 }
 
 /// Reads the file. An unreadable slot counts as blank, unless all slots are unreadable.
 pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
-    let whole = disk.read(FileId::Identity, 0, FILE_BYTES as usize);
-    let mut error = match whole {
+    let whole_file = disk.read(FileId::Identity, 0, FILE_BYTES as usize);
+    let mut error = match whole_file {
         Ok(image) => return Ok(image),
         Err(error) => Some(error),
     };
@@ -164,8 +167,8 @@ pub fn is_unfinished(image: &[u8]) -> bool {
     image.iter().all(|byte| *byte == 0) || is_truncated && choose(image).is_err()
 }
 
-/// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in the same half
-/// of the file, an interrupted update could be the cause, so no slot is reported.
+/// The positions of the corrupt slots of an identity file: those that equal no other slot. If they all lie in the same
+/// half of the file, an interrupted update could be the cause, so no slot is reported.
 pub fn corrupted_slots(image: &[u8]) -> Vec<usize> {
     let slots: Vec<&[u8]> = image.chunks(BLOCK_BYTES).collect();
     let is_unmatched = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
@@ -236,7 +239,7 @@ pub(super) struct IdentityFile {
     /// Number of changes made in memory.
     changes: u64,
     pub(super) durable: Version,
-    /// Whether a change that nothing waits for needs an update.
+    /// Whether there is a change that should be written, although no ticket waits for it.
     pub(super) is_dirty: bool,
     update: Option<Update>,
 }

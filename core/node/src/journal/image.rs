@@ -1,4 +1,4 @@
-//! Reads a file during recovery: in large pieces, skipping unreadable sectors.
+//! Reads a file during recovery: in large chunks, skipping unreadable sectors.
 
 use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
@@ -7,11 +7,11 @@ use alloc::{vec, vec::Vec};
 const CHUNK_BYTES: u64 = 16 << 10;
 /// A failed read is split and retried, down to ranges of this many bytes.
 const SECTOR_BYTES: u64 = 512;
-/// Number of pieces kept in memory. Recovery alternates between two parts of a [segment](super::segment), its id table
-/// and its data area, and a record may span two pieces.
+/// Number of chunks kept in memory. Recovery alternates between two parts of a [segment](super::segment), its id table
+/// and its data area, and a record may span two chunks.
 const CACHED_CHUNKS: usize = 3;
 
-/// A reader for one file of known length. It caches the pieces that it has read last.
+/// A reader for one file of known length. It caches the chunks that it has read last.
 pub(super) struct Image<'a> {
     disk: &'a mut dyn ReadDisk,
     file: FileId,
@@ -31,7 +31,7 @@ struct Chunk {
 /// because a new file is mostly zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
-    let find_in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|eight| eight[..4] == magic);
+    let find_in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|bytes_at_offset| bytes_at_offset[..4] == magic);
     let mut chunks = bytes.chunks(BLANK.len()).enumerate().filter(|(_, chunk)| **chunk != BLANK[..chunk.len()]);
     chunks.find_map(|(chunk_number, chunk)| Some(chunk_number * BLANK.len() + find_in_chunk(chunk)? * 8))
 }
@@ -56,12 +56,12 @@ impl<'a> Image<'a> {
         into.reserve(length as usize);
         let mut at = offset;
         while at < end {
-            let piece = self.chunk(at);
-            let stop = end.min(piece.start + piece.bytes.len() as u64);
-            if stop <= at || piece.unreadable_ranges.iter().any(|(from, to)| *from < stop && at < *to) {
+            let chunk = self.chunk(at);
+            let stop = end.min(chunk.start + chunk.bytes.len() as u64);
+            if stop <= at || chunk.unreadable_ranges.iter().any(|(from, to)| *from < stop && at < *to) {
                 return false;
             }
-            into.extend_from_slice(&piece.bytes[(at - piece.start) as usize..(stop - piece.start) as usize]);
+            into.extend_from_slice(&chunk.bytes[(at - chunk.start) as usize..(stop - chunk.start) as usize]);
             at = stop;
         }
         true
@@ -72,52 +72,53 @@ impl<'a> Image<'a> {
     pub(super) fn find(&mut self, magic: [u8; 4], from: u64) -> Option<u64> {
         let mut at = from.next_multiple_of(8);
         while at < self.length {
-            let piece = self.chunk(at);
-            let bytes = &piece.bytes[((at - piece.start) as usize).min(piece.bytes.len())..];
+            let chunk = self.chunk(at);
+            let bytes = &chunk.bytes[((at - chunk.start) as usize).min(chunk.bytes.len())..];
             match find_in(bytes, magic) {
                 Some(position) => return Some(at + position as u64),
-                None => at = piece.start + CHUNK_BYTES,
+                None => at = chunk.start + CHUNK_BYTES,
             }
         }
         None
     }
 
-    /// The piece that contains offset `at`, from the cache or from the disk.
+    /// The chunk that contains offset `at`, from the cache or from the disk.
     fn chunk(&mut self, at: u64) -> &Chunk {
         let start = at - at % CHUNK_BYTES;
-        if let Some(position) = self.chunks.iter().position(|piece| piece.start == start) {
-            // The most recently used piece is the last.
+        if let Some(position) = self.chunks.iter().position(|chunk| chunk.start == start) {
+            // The most recently used chunk is the last.
             self.chunks[position..].rotate_left(1);
         } else {
             if self.chunks.len() == CACHED_CHUNKS {
                 self.chunks.remove(0);
             }
-            let piece = self.load(start);
-            self.chunks.push(piece);
+            let chunk = self.load(start);
+            self.chunks.push(chunk);
         }
         self.chunks.last().expect("just pushed")
     }
 
+    /// Reads the chunk at `start`. After a read error, bisects the range to find out which sectors are unreadable.
     fn load(&mut self, start: u64) -> Chunk {
         let length = CHUNK_BYTES.min(self.length - start);
         if let Ok(bytes) = self.disk.read(self.file, start, length as usize) {
             return Chunk { start, bytes, unreadable_ranges: Vec::new() };
         }
         self.has_read_errors = true;
-        let mut piece = Chunk { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
+        let mut chunk = Chunk { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
         let mut pending = vec![(start, start + length)];
         while let Some((from, to)) = pending.pop() {
             match self.disk.read(self.file, from, (to - from) as usize) {
                 Ok(bytes) if bytes.len() as u64 == to - from => {
-                    piece.bytes[(from - start) as usize..(to - start) as usize].copy_from_slice(&bytes);
+                    chunk.bytes[(from - start) as usize..(to - start) as usize].copy_from_slice(&bytes);
                 }
-                _ if to - from <= SECTOR_BYTES => piece.unreadable_ranges.push((from, to)),
+                _ if to - from <= SECTOR_BYTES => chunk.unreadable_ranges.push((from, to)),
                 _ => {
                     let middle = from + ((to - from) / 2).next_multiple_of(SECTOR_BYTES);
                     pending.extend([(from, middle), (middle, to)]);
                 }
             }
         }
-        piece
+        chunk
     }
 }

@@ -2,7 +2,7 @@
 //! [evicted](crate::replica::catch_up::eviction) it from memory.
 //!
 //! The bytes read are checked against the digest in the [`Location`]. So a read returns either the right batch or none,
-//! even if the segment is damaged, or its file was reused meanwhile.
+//! even if the segment is corrupt, or its file was reused meanwhile.
 
 use super::{
     Journal,

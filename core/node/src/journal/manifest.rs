@@ -1,8 +1,9 @@
-//! The manifest: what each segment must contain. A file matches its entry or is damaged, whatever its neighbours hold.
+//! The manifest: a list of what each segment must contain. A file that does not match its entry is corrupt, so recovery
+//! can check each file independently of the others.
 //!
-//! The identity has room for the newest [`LISTED_SEGMENTS`] entries. An entry is final once a later segment is in use,
-//! and the headers of the following segments repeat it. So a log may have any number of segments, and an entry is lost
-//! only together with 11 files in a row.
+//! The identity file holds only the newest [`LISTED_SEGMENTS`] entries. An entry is final once a later segment is in
+//! use, and the headers of the following segments repeat it. So a log may have any number of segments, and an entry is
+//! lost only if 11 consecutive files are lost.
 
 use super::{record::Header, segment::SegmentHeader};
 use crate::{
@@ -23,8 +24,8 @@ pub(super) struct SegmentEntry {
     pub(super) number: u64,
     /// The generation in which the file was created.
     pub(super) created: u64,
-    /// A random number that never leaves the disk. It tells the file from others of the same name, and records from
-    /// payloads that imitate them.
+    /// A random number that is never revealed outside the data directory. It distinguishes the file from other files of
+    /// the same name, and real records from payloads that imitate records.
     pub(super) id: u64,
     /// The number of slots in the id table.
     pub(super) capacity: u32,
@@ -36,8 +37,8 @@ pub(super) struct SegmentEntry {
     pub(super) hash: u64,
     /// The highest index among the sealed records of this and all earlier segments.
     pub(super) highest_index: Index,
-    /// The first generation of the last incarnation that wrote here. Older records in the tail are leftovers of a torn
-    /// write.
+    /// The first generation of the last incarnation that wrote to this segment. Records in the tail that have an older
+    /// generation are leftovers of a torn write.
     pub(super) generation: u64,
     /// Whether the segment has no tail. An open segment is either the newest one, or its tail was lost.
     pub(super) is_closed: bool,
@@ -48,7 +49,7 @@ impl SegmentEntry {
         FileId::Segment(self.number)
     }
 
-    /// What marks a record as one of this file on this disk.
+    /// The tag in the header of each record, which shows that the record belongs to this file in this data directory.
     pub(super) fn tag(&self, nonce: DataDirectoryId) -> u128 {
         nonce.0 ^ u128::from(self.id)
     }
@@ -65,7 +66,7 @@ impl SegmentEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct LostTail {
     pub(super) segment: u64,
-    /// No lost record matters above this index. [`Index::MAX`] until a repair has shown a bound.
+    /// No lost record above this index matters. [`Index::MAX`] until a repair has established an upper bound.
     pub(super) through: Index,
 }
 
@@ -74,8 +75,9 @@ pub(super) fn listed(manifest: &[SegmentEntry]) -> &[SegmentEntry] {
     &manifest[manifest.len().saturating_sub(LISTED_SEGMENTS)..]
 }
 
-/// The entries from segment `oldest` to the last of `listed`. A lost entry is replaced by one that no file matches. One
-/// such entry stands for any number of missing files before it.
+/// Builds the whole manifest, from segment `oldest` to the last of `listed`, out of the entries in the identity file
+/// and those that the segment `headers` repeat. A lost entry is replaced by a placeholder that no file matches. One
+/// placeholder stands for any number of missing files before it.
 pub(super) fn assemble(
     oldest: u64,
     listed: &[SegmentEntry],

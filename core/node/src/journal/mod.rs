@@ -1,12 +1,12 @@
-//! The journal: a write-ahead log with group commit. It survives crashes and detects damaged disks.
+//! The journal: a write-ahead log with group commit. It survives crashes and detects corruption.
 //!
 //! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on those writes is sent
 //! only when [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver
 //! performs them.
 //!
 //! # Files
-//! The file `identity` holds this disk's id, its promise, and the [`manifest`] of the log (see [`identity`]). A
-//! segment file is created by one operation:
+//! The file `identity` holds the id of the data directory, the member's promise, and the [`manifest`] of the log (see
+//! [`identity`]). A segment file is created by one operation:
 //!
 //! ```text
 //! segment N     header, header | slot 0 | slot 1 | slot 2 | ...   | record 0 | record 1     | record 2 | ...
@@ -17,14 +17,16 @@
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
 //! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If the
 //! journal is idle for `seal_idle`, the seal is written alone. A record is *sealed* once its slot is durable. Only one
-//! round is in progress at a time, and no round spans two segments. So at any moment
+//! round is in progress at a time, and no round spans two segments. So at any time
 //!
 //! * all records are durable, except possibly those of the last round, and
 //! * all records that come before those of the last seal are durable *and sealed*.
 //!
-//! When a segment is full, its last round is sealed, then the identity lists the next segment, and only then is the
-//! next segment used. So the identity always lists the segment being written, and all records of older segments are
-//! durable and sealed. A roll and a clean stop *close* a segment: the manifest then has all of its records.
+//! When a segment is full, the journal *rolls* to the next one: the last round is sealed, then the identity lists the
+//! next segment, and only then is the next segment used. So the identity always lists the segment being written, and
+//! all records of older segments are durable and sealed. A roll and a clean shutdown *close* a segment: its manifest
+//! entry then covers all of its records. The records of an open segment that the manifest does not cover yet are its
+//! *tail*.
 //!
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To avoid that work,
 //! the file of an obsolete segment is reused for the next segment, once the identity durably records that a snapshot
@@ -41,24 +43,27 @@
 //! its header or slot. Otherwise it is a *loss*: up to some index, the member no longer knows all that it has accepted.
 //!
 //! # Opening
-//! Opening only reads. The new incarnation appends to the newest segment, so a start takes no space. Before the first
-//! message is sent, each of these steps is synced:
+//! Opening only reads. The new incarnation appends to the newest segment, so a restart needs no additional disk space.
+//! Before the first message is sent, each of these steps is synced:
 //! 1. The records of the tail that are not proven durable are written again, with the same bytes.
 //! 2. The slots of the tail are written.
 //! 3. The identity gets the new incarnation, and a manifest that includes the tail or says that it is lost.
-//! 4. If the file is not fit for more records, the journal rolls to a new one.
+//! 4. If the file cannot take more records, the journal rolls to a new one.
 //!
-//! *The page cache* (H7). A dead process leaves writes that can be read but are not durable. After a *failed* sync, no
-//! later sync stores them either. So steps 1 and 2 write again all that is in doubt. A torn write of the same bytes
-//! damages nothing. The proof that a record is durable may itself be in the page cache: its writer has seen the sync.
+//! *The page cache* (H7). A process that dies leaves writes that can be read but are not durable. After a *failed*
+//! sync, no later sync stores them either. So steps 1 and 2 rewrite everything that might not be durable. That is safe,
+//! because a torn write of the same bytes corrupts nothing. The proof that a record is durable may itself be in the
+//! page cache only, because the proof was written after the sync of that record had completed.
 //!
-//! *The second opening.* After step 3, the manifest covers every record that the incarnation relies on, so none can
-//! look torn later. Leftovers of the torn write have an older generation than the manifest demands, so none can come
-//! back. An incarnation that dies before step 3 has sent no message, and the next one may judge differently.
+//! *The second opening.* After step 3, the manifest covers every record that the incarnation relies on, so none of them
+//! can look torn at a later opening. Leftovers of the torn write have an older generation than the manifest requires,
+//! so none of them can reappear. An incarnation that dies before step 3 has sent no message, so the next one may safely
+//! decide differently about the tail.
 //!
-//! *Damage that goes away.* The manifest says what was written, not what a start could read. So a file that matches
-//! again is simply used. A commit record names its batches by a hash, so it means the same whatever is readable
-//! ([`fold`]). Only a lost tail is remembered, because the manifest cannot tell whether it is back.
+//! *Transient corruption.* The manifest says what was written, not what was readable at some start. So a file that
+//! matches its entry again is simply used. A commit record identifies its batches by a hash, so its meaning does not
+//! depend on which records are readable ([`fold`]). Only a lost tail is remembered across restarts, because the
+//! manifest cannot tell whether the tail has come back.
 //!
 //! `docs/reference/faults.md` lists the faults that cannot be detected.
 //!
@@ -75,15 +80,15 @@
 //! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
 //! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
 //! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
-//! next segment without new space. A start needs a new file only if the newest one is damaged.
+//! next segment without new space. A restart needs a new file only if the newest one is corrupt.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
 //! system is read-only. The driver reports that ([`Journal::set_blocked`]), and no operation completes until the disk
 //! is writable again, which may never happen. So nothing becomes durable meanwhile, and nothing is acknowledged as
 //! durable. Earlier acknowledgements stay valid while this process lives, because the acknowledged data is in memory
-//! too. When the process ends, there are two cases. Either the disk is as it was after the last completed operation, as
-//! in an ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
+//! too. When the process exits, there are two cases. Either the disk is as it was after the last completed operation,
+//! as in an ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
 //! The journal does not retry a failed write: the failure stops the node. It knows nothing of quorums.
@@ -163,24 +168,24 @@ pub struct Ticket {
     identity: u64,
 }
 
-/// The identity of a disk, stored in the file `identity`.
+/// The identity of a data directory, stored in the file `identity`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Identity {
-    /// The node that the disk belongs to.
+    /// The node that the data directory belongs to.
     pub node: NodeId,
     /// A random id, chosen when the directory was formatted.
     pub nonce: DataDirectoryId,
-    /// The number of times that the node has started on this disk.
+    /// The number of times that the node has started with this data directory.
     pub incarnation: Incarnation,
     /// The highest view promised. No batch of a lower view is accepted.
     pub promised: View,
     /// Hash of the configuration for which the directory was formatted. For a restored directory, the hash also covers
     /// the backup.
     pub genesis: u64,
-    /// The cluster's id and the disk nonces of its initial members, in member order. Set when the cluster is
+    /// The cluster's id and the data directory ids of its initial members, in member order. Set when the cluster is
     /// bootstrapped.
     pub bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
-    /// The epoch in which this disk votes: the epoch of the view `promised`. `None` in the first epoch.
+    /// The epoch in which this member votes: the epoch of the view `promised`. `None` in the first epoch.
     pub entered: Option<Box<EnteredEpoch>>,
     pub lineage: Lineage,
 }
@@ -193,19 +198,19 @@ impl Identity {
         Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
     }
 
-    /// Whether this disk has joined a running cluster, and has not had a vote yet.
+    /// Whether this data directory was formatted to join a running cluster, and has never belonged to a voter.
     pub fn awaits_vote(&self) -> bool {
         let had_vote = self.entered.as_ref().is_some_and(|epoch| epoch.is_removed || epoch.disks.contains(&self.nonce));
         !had_vote && self.bootstrapped.as_ref().is_some_and(|(_, disks)| !disks.contains(&self.nonce))
     }
 
-    /// Whether `hash` identifies the initial configuration for which the disk was formatted.
+    /// Whether `hash` identifies the initial configuration for which the directory was formatted.
     pub fn has_genesis(&self, hash: u64) -> bool {
         self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
     }
 }
 
-/// The epoch in which a disk votes.
+/// The epoch in which a member votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EnteredEpoch {
     /// The first index of the epoch. Everything below it is committed.
@@ -213,10 +218,10 @@ pub struct EnteredEpoch {
     /// The configuration of the epoch.
     #[serde(with = "compact_spec")]
     pub draft: ConfigurationSpec,
-    /// The disk that votes for each member, in member order. Empty as long as the voters are the disks with which the
-    /// cluster was bootstrapped.
+    /// The id of the data directory that holds each member's vote, in member order. Empty as long as these are still
+    /// the directories with which the cluster was bootstrapped.
     pub disks: Vec<DataDirectoryId>,
-    /// Whether this disk had a vote in an earlier epoch, and has none now.
+    /// Whether this data directory held a vote in an earlier epoch, and holds none now.
     pub is_removed: bool,
 }
 
@@ -229,8 +234,8 @@ pub struct Recovered {
     pub base: Index,
     /// The [log hash](crate::Digest::chain) after `base`.
     pub base_hash: u64,
-    /// The descriptor of the snapshot at `base`, if the snapshot is undamaged. If it is damaged, the state up to `base`
-    /// is lost, but those indexes are known to be committed.
+    /// The descriptor of the snapshot at `base`, if the snapshot is intact. If it is corrupt, the state up to `base` is
+    /// lost, but those indexes are known to be committed.
     pub snapshot: Option<SnapshotMeta>,
     /// The batches right above `base` that were passed to [`Replay::spill`] and then dropped from memory.
     pub evicted: Vec<EvictedBatch>,
@@ -259,12 +264,12 @@ pub trait Replay {
     /// Takes the next block of the snapshot's stream. Returns false if the block is invalid.
     fn block(&mut self, block: &[u8]) -> bool;
 
-    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `meta`.
+    /// Called after the last block of an intact snapshot. Returns false if the stream does not match `meta`.
     fn finish_snapshot(&mut self, _meta: &SnapshotMeta) -> bool {
         true
     }
 
-    /// Called instead if the snapshot is damaged, before any batch is offered.
+    /// Called if the snapshot turns out to be corrupt, before any batch is offered.
     fn snapshot_lost(&mut self, _disk: &mut dyn ReadDisk) {}
 
     /// Takes the state hash of a commit record, before the batches that this record commits are offered.
@@ -308,9 +313,9 @@ pub fn format(node: NodeId, nonce: DataDirectoryId, configuration: &Configuratio
     format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
-/// Like [`format`], for a disk that joins a running cluster. The disk votes once a configuration change includes it.
-/// The disk's nonce is derived from `random`, which must be random. Returns `None` if the cluster was bootstrapped with
-/// a different configuration.
+/// Like [`format`], for a member that joins a running cluster. The member votes once a configuration change includes
+/// its data directory. The directory's id is derived from `random`, which must be random. Returns `None` if the cluster
+/// was bootstrapped with a different configuration.
 pub fn format_to_join(
     node: NodeId,
     random: u128,
@@ -358,7 +363,7 @@ pub struct Journal {
 
     /// The segments in use, ascending.
     manifest: Vec<SegmentEntry>,
-    /// The remaining writes of the opening, the next one last.
+    /// The remaining writes of the opening, in reverse order.
     opening_writes: Vec<DiskAction>,
     /// `None` if the newest segment takes no more records.
     cursor: Option<Cursor>,
@@ -373,7 +378,7 @@ pub struct Journal {
     is_disk_blocked: bool,
     /// How long the last write to the log or to the identity took.
     last_sync: Nanos,
-    /// The same for the identity alone. That write is small, so it shows the latency, not the throughput.
+    /// How long the last write to the identity took. That write is small, so it shows the latency, not the throughput.
     last_identity_sync: Nanos,
     /// The least time that a write of records or blocks has needed for each KiB. At most [`TIME_PER_KIB`].
     best_time_per_kib: Nanos,
@@ -392,10 +397,10 @@ pub struct Journal {
     unsealed_since: Time,
     /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The number of the identity change that raised the directory's [level](crate::configuration::feature_level). No further
-    /// record is written until that change is durable.
+    /// The number of the identity change that raised the directory's [feature
+    /// level](crate::configuration::feature_level). No further record is written until that change is durable.
     level_change: Option<u64>,
-    /// What the next commit record says about the state, and whether an earlier one has said it.
+    /// The state hash for the next commit record, and whether an earlier commit record already contains it.
     state: Option<StateHash>,
     is_state_recorded: bool,
 
@@ -423,7 +428,7 @@ impl Journal {
     }
 
     /// Like [`Journal::open`], but also passes the stored state to `replay`. A snapshot that `replay` rejects counts as
-    /// damaged.
+    /// corrupt.
     pub fn open_with(
         node: NodeId,
         genesis: u64,
@@ -441,15 +446,16 @@ impl Journal {
         let base = stored_meta.map_or((Index::ZERO, 0), |meta| (meta.index, meta.log_hash));
         let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
         let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;
-        let opened = &mut identity.stored.identity;
-        opened.incarnation = Incarnation(opened.incarnation.0 + u64::from(!opened.incarnation.is_retired()));
-        let (recovered, locations) = fold.finish(opened.clone(), snapshot);
-        opened.promised = recovered.identity.promised;
+        let new_identity = &mut identity.stored.identity;
+        new_identity.incarnation =
+            Incarnation(new_identity.incarnation.0 + u64::from(!new_identity.incarnation.is_retired()));
+        let (recovered, locations) = fold.finish(new_identity.clone(), snapshot);
+        new_identity.promised = recovered.identity.promised;
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         let views = views.chain(recovered.entries.iter().filter_map(|entry| entry.unknown.map(|unknown| unknown.view)));
         let views = views.chain(recovered.evicted.iter().map(|evicted| evicted.view));
-        if replay.may_vote() && views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
+        if replay.may_vote() && views.max().is_some_and(|view| view.epoch() > new_identity.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
         }
         let snapshots = Snapshots::open(&files, &identity.stored, snapshot);
@@ -527,9 +533,9 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::feature_level) refuse
-    /// to open it. Later records wait until the mark is durable. Called before writing anything that those versions
-    /// cannot read.
+    /// Marks the directory so that versions of Ios that do not support this [feature
+    /// level](crate::configuration::feature_level) refuse to open it. Later records wait until the mark is durable.
+    /// Called before writing anything that those versions cannot read.
     pub fn require_feature_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
@@ -537,7 +543,7 @@ impl Journal {
         }
     }
 
-    /// The lowest level that a program needs to open the directory.
+    /// The feature level that a binary must support to open the directory.
     pub fn feature_level(&self) -> u32 {
         self.identity.stored.level
     }
@@ -547,19 +553,20 @@ impl Journal {
         self.level_change.is_some_and(|change| !self.identity.is_durable(change))
     }
 
-    /// Retires this disk: only a recovery can open it again. `mark` says why.
+    /// Retires this data directory, so that only `ios recover` can use it again. `mark` is the reserved incarnation
+    /// number that encodes the reason.
     pub fn retire(&mut self, mark: Incarnation) -> Ticket {
         debug_assert!(mark.is_retired());
         self.identity.stored.identity.incarnation = mark;
         Ticket { records: 0, identity: self.identity.record_change() }
     }
 
-    /// Changes become durable with the next update of the identity.
+    /// The lineage in the identity. Changes to it become durable with the next update of the identity.
     pub(crate) fn lineage_mut(&mut self) -> &mut Lineage {
         &mut self.identity.stored.identity.lineage
     }
 
-    /// Starts an update of the identity that no ticket waits for.
+    /// Starts an update of the identity that stores the changed lineage. No ticket waits for this update.
     pub(crate) fn store_lineage(&mut self, now: Time, out: &mut Vec<Output>) {
         self.identity.is_dirty = true;
         self.proceed(now, out);
@@ -571,12 +578,13 @@ impl Journal {
         self.identity.record_change();
     }
 
+    /// Queues a record for the next group commit.
     pub fn append(&mut self, record: Record) {
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
             self.require_feature_level(batch.feature_level());
         }
         if let Record::CommitIndex { .. } = record {
-            // Of several consecutive commit records, the last one says everything.
+            // A commit record supersedes a commit record that directly precedes it.
             if let Some(last @ Record::CommitIndex { .. }) = self.staged.last_mut() {
                 *last = record;
                 return;
@@ -614,7 +622,7 @@ impl Journal {
         self.is_state_recorded
     }
 
-    /// Records what a repair has shown: no record that was lost so far matters above `through`.
+    /// Records the result of a repair: none of the records lost so far matters above the index `through`.
     pub fn bound_loss(&mut self, through: Index) {
         if let Some(lost) = self.identity.stored.lost_tail.as_mut().filter(|lost| lost.through == Index::MAX) {
             lost.through = through;
@@ -622,8 +630,9 @@ impl Journal {
         }
     }
 
-    /// The oldest segment whose tail was lost, with the bound of the latest loss. The identity names only the latest.
-    /// But an earlier one may hold intact records after its gap, and its `highest_index` does not cover them.
+    /// The oldest segment whose tail was lost, with the index bound of the latest loss. The identity records only the
+    /// latest loss. But a segment with an earlier loss may hold intact records after its gap, and its `highest_index`
+    /// does not cover them.
     fn first_lost_tail(&self) -> Option<manifest::LostTail> {
         let latest = self.identity.stored.lost_tail?;
         let open = self.manifest.iter().filter(|entry| !entry.is_closed).map(|entry| entry.number);
@@ -664,7 +673,7 @@ impl Journal {
             || self.has_deferred_writes() && self.deferred_since.is_none()
     }
 
-    /// Writes slots without delay from now on, because the node is shutting down. If a record is damaged later,
+    /// Writes slots without delay from now on, because the node is shutting down. If a record is corrupted later,
     /// recovery can identify the record by its slot.
     pub fn seal_eagerly(&mut self) {
         self.options.seal = Seal::Eager;
@@ -742,7 +751,8 @@ impl Journal {
     }
 
     fn seal_due(&self) -> Option<Time> {
-        // On a slow disk, a batch that just misses this wait would lose a whole sync to the seal.
+        // A slow disk gets a longer idle time, because a batch that arrives just after the seal has started must wait a
+        // whole sync for it.
         let idle = self.options.seal_idle.max(Nanos(self.last_sync.0 / 16));
         self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + idle)
     }
@@ -781,7 +791,7 @@ impl Journal {
     }
 
     /// The duration of the last sync, or of the one in progress if that is longer. `None` if the disk takes no writes,
-    /// or has not answered for more than `limit`. Such an outage says nothing about the syncs after it.
+    /// or has not responded for more than `limit`. Such an outage says nothing about the syncs after it.
     pub fn sync_time(&self, now: Time, limit: Nanos) -> Option<Nanos> {
         let lacks_space = self.disk_full.is_some() && matches!(self.stage, WriterStage::Rolling { .. });
         let waited = now.since(self.waiting_since().unwrap_or(now));
@@ -792,9 +802,12 @@ impl Journal {
     /// The time that a slow but working disk may need to write both the current group commit and the snapshot's
     /// blocks that may be queued ahead of the group commit.
     pub fn transfer_time(&self) -> Nanos {
-        let blocks =
-            self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.meta().block as usize);
-        TIME_PER_KIB.times((self.round_bytes() + blocks) as u64 >> 10)
+        let block_bytes = self
+            .snapshots
+            .builder
+            .as_ref()
+            .map_or(0, |builder| builder.blocks_in_write().max(1) * builder.meta().block as usize);
+        TIME_PER_KIB.times((self.round_bytes() + block_bytes) as u64 >> 10)
     }
 
     /// If the current group commit began behind blocks of a snapshot: the time that this disk needs for both at its

@@ -13,8 +13,8 @@
 //! 60 kind  61 view's node  62 promised view's node  63 lag of the state
 //! 64 view's round   72 index   80 batch digest or log hash   88 promised view's round
 //! ```
-//! A commit record has no view. If it has a [`StateHash`], the hash is at 64, and the lag is 1 plus the distance
-//! between the two indexes. All other records have a lag of 0.
+//! A commit record has no view. If it has a [`StateHash`], the hash is at offset 64, and the lag is 1 plus the distance
+//! between the commit index and the index of the state. All other records have a lag of 0.
 //!
 //! A header states its own position. So a misdirected write is never mistaken for a record, and neither is a payload
 //! that imitates a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.
@@ -62,7 +62,8 @@ pub enum Record {
     },
 }
 
-/// The hash of the state after an index. A [replay](crate::node::replay) must arrive at it again.
+/// The hash of the state after applying an index. A [replay](crate::node::replay) of the log must produce the same
+/// hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateHash {
     pub index: Index,
@@ -70,7 +71,8 @@ pub struct StateHash {
 }
 
 impl StateHash {
-    /// Its lag in the header of a commit record, unless that does not fit.
+    /// The value of the header field *lag* in a commit record for `commit_index`, or `None` if it does not fit into a
+    /// byte.
     pub(super) fn lag(self, commit_index: Index) -> Option<u8> {
         u8::try_from(commit_index.0.checked_sub(self.index.0)? + 1).ok()
     }
@@ -177,7 +179,7 @@ impl Header {
     }
 
     /// Decodes the header at the start of `bytes`. The caller must check that the header's segment and offset match the
-    /// place where the bytes were read.
+    /// position from which the bytes were read.
     pub(super) fn decode(magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
         let bytes: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {

@@ -1,12 +1,14 @@
 //! Recovery: reads the log back after a restart, and compares it with the [manifest].
 //!
-//! A record's header comes from its slot, or else from the data area. The headers of a segment's sealed records must
-//! give the hash in the manifest. Otherwise records are lost, and the manifest bounds their indexes.
+//! A record's header comes from its slot, or else from the data area. Chaining the headers of a segment's sealed
+//! records must yield the hash in the manifest. Otherwise records are lost, and the manifest gives an upper bound on
+//! their indexes.
 //!
-//! Only the tail of the newest segment needs a judgement, and only after a crash. A record there is *torn* if it is not
-//! intact and nothing shows that it was durable. It was never acknowledged, and the log ends before it. The evidence is
-//! a write that happens only after the record's sync: a slot, or a record of a later round. So a crash alone never
-//! looks like damage (H8). The manifest records the judgement, and no later start repeats it.
+//! Recovery has to tell torn records from corrupt ones only in the tail of the newest segment, and only after a crash.
+//! A record there is *torn* if it is not intact and nothing shows that it was durable. Such a record was never
+//! acknowledged, and the log ends before it. Evidence of durability is a write that happens only after the record's
+//! sync: a slot, or a record of a later round. So a crash alone never looks like corruption (H8). The manifest records
+//! the decision, so that no later start makes it again.
 
 use super::{
     JournalError,
@@ -31,13 +33,13 @@ pub(super) struct Tail {
     pub(super) unsynced: Vec<(Header, Record)>,
     /// The records whose slots might not be durable.
     pub(super) unsealed: Vec<Header>,
-    /// Whether the log ends before a record that was begun.
+    /// Whether the log ends before a partly written record.
     pub(super) is_torn: bool,
-    /// Where the next record goes. `None` if the newest file is not fit for more records.
+    /// The offset for the next record. `None` if the newest file cannot take more records.
     pub(super) next_offset: Option<u64>,
 }
 
-/// Replays the log. Returns the manifest as it is once the tail is sealed, and notes a lost tail in `stored`.
+/// Replays the log. Returns the manifest as it will be once the tail is sealed, and records a lost tail in `stored`.
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
@@ -50,7 +52,9 @@ pub(super) fn read_log(
     let headers = read_segment_headers(disk, files, stored, fold.may_vote())?;
     let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
     let mut is_outdated = false;
-    for SegmentHeader { entry, .. } in headers.range(stored.newest_segment() + 1..).filter_map(|(_, it)| it.as_ref()) {
+    for SegmentHeader { entry, .. } in
+        headers.range(stored.newest_segment() + 1..).filter_map(|(_, header)| header.as_ref())
+    {
         let was_used = SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used();
         if entry.created > stored.generation || was_used {
             is_outdated = true;
@@ -67,21 +71,22 @@ pub(super) fn read_log(
             is_outdated = true;
             entry.is_closed = false;
         }
-        let matches = reader.check_hash();
-        let is_judged = entry.number < newest || stored.lost_tail.is_some_and(|lost| lost.segment == newest);
-        reader.replay_durable(if is_judged && !entry.is_closed { entry.capacity } else { entry.records }, fold);
-        if !is_judged {
-            // A file that may have gone back in time can lack any number of later records.
-            let is_current = matches && !reader.slots.iter().take(entry.records as usize).any(|it| *it == Slot::Blank);
-            if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_current {
-                tail.next_offset = reader.next_offset(entry.records).filter(|_| matches);
+        let matches_manifest = reader.check_hash();
+        let is_tail_decided = entry.number < newest || stored.lost_tail.is_some_and(|lost| lost.segment == newest);
+        reader.replay_durable(if is_tail_decided && !entry.is_closed { entry.capacity } else { entry.records }, fold);
+        if !is_tail_decided {
+            // A file that has reverted to an earlier version may lack any number of later records.
+            let is_up_to_date =
+                matches_manifest && !reader.slots.iter().take(entry.records as usize).any(|slot| *slot == Slot::Blank);
+            if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_up_to_date {
+                tail.next_offset = reader.next_offset(entry.records).filter(|_| matches_manifest);
                 entry.generation = stored.generation + 1;
                 entry.is_closed = tail.next_offset.is_none();
             } else {
                 stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
             }
         }
-        if !matches {
+        if !matches_manifest {
             fold.lose(entry.number, entry.highest_index);
         }
     }
@@ -89,7 +94,7 @@ pub(super) fn read_log(
         if fold.may_vote() {
             return Err(JournalError::IdentityOutdated);
         }
-        // Nothing proves that this segment was the last one.
+        // The identity is outdated, so nothing proves that this segment was the last one.
         stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
     }
     stored.lost_tail.into_iter().for_each(|lost| fold.lose(lost.segment, lost.through));
@@ -106,13 +111,13 @@ fn read_segment_headers(
     let mut headers: BTreeMap<u64, Option<SegmentHeader>> = BTreeMap::new();
     for &(file, _) in files.iter().filter(|(file, _)| *file >= FileId::Segment(stored.oldest_segment)) {
         let FileId::Segment(number) = file else { continue };
-        let found = headers.entry(number).or_default();
+        let valid_header = headers.entry(number).or_default();
         let is_listed = number <= stored.newest_segment();
         for copy in 0..HEADER_COPIES {
             let bytes = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES).unwrap_or_default();
             match SegmentHeader::decode(&bytes) {
                 Block::Good(header) if header.nonce == stored.identity.nonce => {
-                    *found = found.take().or(Some(header).filter(|header| header.entry.number == number));
+                    *valid_header = valid_header.take().or(Some(header).filter(|header| header.entry.number == number));
                 }
                 Block::Good(_) if is_listed && may_vote => return Err(JournalError::ForeignSegment { file }),
                 Block::OtherVersion(version) if is_listed => return Err(JournalError::OtherVersion { file, version }),
@@ -123,12 +128,13 @@ fn read_segment_headers(
     Ok(headers)
 }
 
+/// The state of a slot in the id table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Slot {
     Blank,
-    /// Anything but the blank pattern. Even a damaged slot counts as evidence that its record was durable.
+    /// Anything but the blank pattern. Even a corrupt slot counts as evidence that its record was durable.
     Written,
-    /// The disk reports an error. A write of less than a block would fail too.
+    /// The disk reports a read error. The slot is not rewritten, because a write of less than a block would fail too.
     Unreadable,
 }
 
@@ -151,21 +157,22 @@ impl<'a> SegmentReader<'a> {
         Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0, has_broken_header: false }
     }
 
-    /// Whether a record was written here. That happens only after the identity lists the segment.
+    /// Whether a record was written to this segment. That happens only after the identity lists the segment.
     fn was_used(&mut self) -> bool {
         self.read_table(self.entry.capacity);
         self.durable > 0 || self.header_at(data_offset(self.entry.capacity)).is_some()
     }
 
-    /// The newest segment is read to its end even if it is closed: a record there exposes an outdated identity.
+    /// Collects the record headers from the id table and, if some are missing there, from the data area. The newest
+    /// segment is read to its end even if it is closed, because a further record there reveals an outdated identity.
     fn find_headers(&mut self, is_newest: bool) {
         let count = if self.entry.is_closed && !is_newest { self.entry.records } else { self.entry.capacity };
         self.read_table(count);
         if self.headers.len() == count as usize {
             return;
         }
-        let last_in_a_row = (0..).map_while(|ordinal| self.headers.get(&ordinal)).last();
-        let mut from = last_in_a_row.map_or(data_offset(self.entry.capacity), Header::end);
+        let last_consecutive = (0..).map_while(|ordinal| self.headers.get(&ordinal)).last();
+        let mut from = last_consecutive.map_or(data_offset(self.entry.capacity), Header::end);
         while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
             self.has_broken_header |= offset == from && Header::decode(RECORD_MAGIC, &self.bytes_at(offset)).is_none();
             from = offset + 1;
@@ -207,7 +214,7 @@ impl<'a> SegmentReader<'a> {
         self.decode(RECORD_MAGIC, &bytes).filter(|header| header.offset == offset)
     }
 
-    /// The header in `bytes`, unless it is from another file or is a leftover.
+    /// The header in `bytes`, unless it belongs to another file or is a leftover of a torn write.
     fn decode(&self, magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
         let header = Header::decode(magic, bytes)?;
         let entry = &self.entry;
@@ -219,11 +226,11 @@ impl<'a> SegmentReader<'a> {
         (is_own && fits && !is_leftover).then_some(header)
     }
 
-    /// Whether the sealed records are those of the manifest, which then proves them durable.
+    /// Checks whether the sealed records match the hash in the manifest. If so, that proves them durable.
     fn check_hash(&mut self) -> bool {
         let sealed = self.headers.range(..self.entry.records);
-        let found = sealed.fold((0, 0), |(count, hash), (_, header)| (count + 1, header.chain(hash)));
-        let matches = found == (self.entry.records, self.entry.hash);
+        let count_and_hash = sealed.fold((0, 0), |(count, hash), (_, header)| (count + 1, header.chain(hash)));
+        let matches = count_and_hash == (self.entry.records, self.entry.hash);
         if matches {
             self.durable = self.durable.max(self.entry.records);
         }
@@ -237,8 +244,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Replays the tail up to its first torn record. Returns whether every record before that one is identified, and
-    /// adds those before the first lost one to `entry`.
+    /// Replays the tail up to its first torn record, and returns whether all records before that one are identified.
+    /// Adds the records up to the first unidentified one to `entry`.
     fn replay_tail(&mut self, entry: &mut SegmentEntry, fold: &mut Fold<'_>, tail: &mut Tail) -> bool {
         let mut is_complete = true;
         for ordinal in entry.records..entry.capacity {
@@ -270,7 +277,7 @@ impl<'a> SegmentReader<'a> {
     /// The offset after the first `records` records, if the rest of the file can be used.
     fn next_offset(&self, records: u32) -> Option<u64> {
         let tail = self.entry.records..records;
-        let is_fit = self.image.length() == self.entry.size
+        let is_usable = self.image.length() == self.entry.size
             && !self.image.has_read_errors()
             && self.slots.len() == self.entry.capacity as usize
             && self
@@ -279,7 +286,7 @@ impl<'a> SegmentReader<'a> {
                 .zip(0..)
                 .all(|(slot, ordinal)| (*slot == Slot::Blank) == (ordinal >= records) || tail.contains(&ordinal));
         let ends = self.headers.range(..records).map(|(_, header)| header.end());
-        is_fit.then(|| ends.max().unwrap_or(data_offset(self.entry.capacity)))
+        is_usable.then(|| ends.max().unwrap_or(data_offset(self.entry.capacity)))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Uses what is intact on a disk whose snapshot or identity is lost. Each function shows the ordinary reader of the
-//! journal a substitute for the damaged file, and writes nothing.
+//! Salvages what is intact in a data directory whose snapshot or identity is lost. Each function gives the journal's
+//! ordinary recovery code a substitute for the corrupt file, and writes nothing.
 //!
 //! # Why it is safe
 //! The identity holds the snapshot's checksum and its [log hash](crate::Digest::chain). Blocks with that checksum, or
 //! batches with that hash, are the right ones wherever they come from. A guessed identity may miss the newest files,
-//! and knows no promise. So it serves only a [recovery](crate::recover) that accepts a loss.
+//! and contains no promise. So it is used only for a [recovery](crate::recover) that accepts data loss.
 
 use super::{
     Identity, Journal, JournalOptions, Recovered, Replay, SnapshotMeta, UnsealedDisk,
@@ -41,18 +41,18 @@ fn stored_identity(disk: &mut dyn ReadDisk) -> Option<StoredIdentity> {
     Some(identity::choose(&identity::read(disk).ok()?).ok()?.stored)
 }
 
-/// Whether a later snapshot has taken the place of the one that the identity names. The identity is then outdated.
+/// Whether the snapshot that the identity names is gone, and a later one exists. The identity is then outdated.
 pub(crate) fn is_snapshot_superseded(disk: &mut dyn ReadDisk) -> bool {
     let (Some(stored), Ok(files)) = (stored_identity(disk), disk.files()) else { return false };
     let base = stored.snapshot.as_ref().map_or(FileId::Segment(1), snapshot::file_of);
     let is_later_snapshot = |&(file, bytes): &(FileId, u64)| {
         file > base.max(FileId::Snapshot(0))
-            && snapshot::describe(disk, file, bytes).is_some_and(|it| is_finished(&it.1))
+            && snapshot::describe(disk, file, bytes).is_some_and(|(_, meta)| is_finished(&meta))
     };
     files.iter().all(|(file, _)| *file != base) && files.iter().any(is_later_snapshot)
 }
 
-/// Only the last block of a snapshot is short, so an unfinished one has no such block.
+/// Whether the snapshot ends with a short block. Only the last block can be short, so the snapshot is then complete.
 fn is_finished(meta: &SnapshotMeta) -> bool {
     !meta.length.is_multiple_of(meta.block.into())
 }
@@ -100,8 +100,8 @@ pub(crate) fn committed_batches(disk: &mut dyn ReadDisk) -> impl Iterator<Item =
     entries.filter(|entry| entry.committed).filter_map(|entry| Some((entry.index, entry.accepted?.1)))
 }
 
-/// Reads `disks[own]`, and replaces a damaged block of a snapshot by that of another disk. Snapshots of one index are
-/// equal on all members.
+/// Reads `disks[own]`, and replaces a corrupt block of a snapshot with the same block from another member's disk. That
+/// works because snapshots at the same index are equal on all members.
 pub struct PooledSnapshots<'d, D> {
     pub disks: &'d mut [D],
     pub own: usize,
@@ -113,13 +113,14 @@ impl<D: ReadDisk> ReadDisk for PooledSnapshots<'_, D> {
     }
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
-        let own = self.disks[self.own].read(file, offset, length);
-        let is_intact =
-            |read: &Result<Vec<u8>, _>| read.as_ref().is_ok_and(|it| it.len() == length && snapshot::is_frame(it));
-        if !matches!(file, FileId::Snapshot(_)) || offset == 0 || is_intact(&own) {
-            return own;
+        let own_read = self.disks[self.own].read(file, offset, length);
+        let is_intact = |read: &Result<Vec<u8>, _>| {
+            read.as_ref().is_ok_and(|bytes| bytes.len() == length && snapshot::is_frame(bytes))
+        };
+        if !matches!(file, FileId::Snapshot(_)) || offset == 0 || is_intact(&own_read) {
+            return own_read;
         }
-        self.disks.iter_mut().map(|disk| disk.read(file, offset, length)).find(is_intact).unwrap_or(own)
+        self.disks.iter_mut().map(|disk| disk.read(file, offset, length)).find(is_intact).unwrap_or(own_read)
     }
 }
 

@@ -1,12 +1,15 @@
-//! Looks for damage in the files of a running node, and repairs them. The [node](crate::node) sets the pace.
+//! Scrubbing: looks for corruption in the files of a running node, and repairs them. The [node](crate::node) sets the
+//! pace.
 //!
-//! A pass reads the identity, the snapshot, and the segments from the newest to the oldest. All reads go to the device.
-//! Each block of a new snapshot is read back too, so the log is never dropped for a snapshot that was not stored.
+//! A pass reads the identity, the snapshot, and the segments from the newest to the oldest. All reads bypass the page
+//! cache. Each block of a new snapshot is read back too, so the log is never dropped for a snapshot that was not
+//! stored.
 //!
 //! # Why it is safe
-//! A running node has in memory all that it has promised, and all that it has accepted and not yet executed. Of a
-//! spilled batch it has only the digest, but that index is chosen, and is fetched if it is unreadable. So a
-//! repair needs only steps that the journal may take at any time, and a crash in between is an ordinary one:
+//! A running node has in memory everything that it has promised, and everything that it has accepted and not yet
+//! executed. For an evicted batch it has only the digest, but that batch is chosen, so the node can fetch it from a
+//! peer if it is unreadable. So a repair needs only steps that the journal may take at any time, and a crash during a
+//! repair is an ordinary crash:
 //! - The identity is updated without a change.
 //! - A snapshot is replaced by a new one.
 //! - The next segment, which is still empty, is created again.
@@ -14,8 +17,8 @@
 //!   missing batches or a snapshot from its peers.
 //!
 //! # Why intact files are left alone
-//! Reads are not ordered with writes. So only bytes that never change are judged, and only if their file is still in
-//! use when the read ends. A part counts as damaged after [`ATTEMPTS`] bad reads in a row.
+//! Reads are not ordered with writes. So only bytes that never change are checked, and only if their file is still in
+//! use when the read completes. A part counts as corrupt after [`ATTEMPTS`] bad reads in a row.
 
 use super::{
     Journal, SnapshotMeta,
@@ -35,15 +38,17 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use core::ops::Range;
 
-/// The most bytes of one read, unless a single record or block is longer.
+/// The maximum size of one read in bytes, unless a single record or block is longer.
 pub(crate) const SCRUB_BYTES: u64 = 256 << 10;
 const SLOTS_PER_READ: u32 = 1024;
 /// How many slots after the last sealed one are checked. After a crash, they show where the log ends.
 const NEXT_SLOTS: u32 = 32;
+/// How many reads in a row must fail or mismatch before a part of a file counts as corrupt.
 const ATTEMPTS: u8 = 3;
 /// After a snapshot could not be read back, the next one waits at least this long.
 const SNAPSHOT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 
+/// The state of the current scrubbing pass, and the corruption found so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Scrub {
     /// What the pass reads next; `None` between passes.
@@ -56,7 +61,7 @@ pub(super) struct Scrub {
     pub(super) next_snapshot_at: Option<Time>,
     /// The files that are not repaired yet. At most one is a snapshot.
     corrupted: BTreeSet<FileId>,
-    found: u64,
+    corrupted_count: u64,
 }
 
 impl Scrub {
@@ -65,9 +70,10 @@ impl Scrub {
     }
 }
 
+/// The part of a file that one read checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Part {
-    /// With the generation that was durable when the read began.
+    /// The identity file, with the generation that was durable when the read began.
     Identity(u64),
     /// Blocks from `first` on. `sum` is the checksum of the earlier ones.
     Snapshot {
@@ -82,7 +88,7 @@ enum Part {
         first: u32,
         hash: u64,
     },
-    /// The records of slots that were read. The slots from `next` on follow.
+    /// The records whose `headers` were read from slots. The pass then continues with the slots from `next` on.
     Records {
         entry: SegmentEntry,
         headers: Vec<Header>,
@@ -111,7 +117,7 @@ impl Part {
         }
     }
 
-    /// What is left of a segment.
+    /// The next part of a segment: the records of `headers`, or else the slots from `next` on.
     fn of_segment(entry: SegmentEntry, headers: Vec<Header>, next: u32, hash: u64) -> Option<Part> {
         if headers.is_empty() {
             return (next < slots_end(&entry)).then_some(Part::Slots { entry, first: next, hash });
@@ -147,7 +153,7 @@ impl Journal {
         self.scrub.part.is_some()
     }
 
-    /// Starts the next read of the pass, if it can start now. Returns the operation and its bytes.
+    /// Starts the next read of the pass, if it can start now. Returns the operation and its length in bytes.
     pub(crate) fn scrub(&mut self, out: &mut Vec<Output>) -> Option<(OpId, u64)> {
         if self.scrub.read.is_some() || self.is_blocked() {
             return None;
@@ -185,7 +191,7 @@ impl Journal {
     fn is_current(&self, part: &Part) -> bool {
         match part {
             Part::SegmentHeader(entry) | Part::Slots { entry, .. } | Part::Records { entry, .. } => {
-                self.entry_of(entry.number).or(self.next_segment.as_ref()).is_some_and(|now| now.id == entry.id)
+                self.entry_of(entry.number).or(self.next_segment.as_ref()).is_some_and(|current| current.id == entry.id)
             }
             Part::Identity(_) | Part::Snapshot { .. } => self.is_in_use(part.extent().0),
         }
@@ -216,7 +222,8 @@ impl Journal {
         self.manifest[..end].last().copied().map(Part::SegmentHeader)
     }
 
-    /// Handles a completed disk operation. Returns false if the rest of the journal has to.
+    /// Handles a completed disk operation. Returns false if it is not an operation of the scrubber, so that the rest of
+    /// the journal must handle it.
     pub(super) fn complete_scrub(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
         if self.scrub.read.take_if(|read| *read == op).is_none() {
             return self.scrub.reads_snapshots_back && self.read_back(now, op, result, out);
@@ -228,27 +235,27 @@ impl Journal {
         {
             return true;
         }
-        let checked = match result {
+        let check_result = match result {
             DiskResult::Read(bytes) if bytes.len() as u64 == extent.end - extent.start => self.check(part, bytes),
             _ => Err(Mismatch),
         };
-        let rest = match checked {
-            Ok(rest) => {
+        let next_part = match check_result {
+            Ok(next_part) => {
                 self.scrub.corrupted.retain(|corrupted| file != FileId::Identity || *corrupted != file);
-                rest
+                next_part
             }
             Err(Mismatch) if self.scrub.bad_reads + 1 < ATTEMPTS => {
                 self.scrub.bad_reads += 1;
                 return true;
             }
             Err(Mismatch) => {
-                // The identity is repaired in place, so only another read shows whether that has helped.
+                // The identity is repaired in place, so only another read shows whether the repair has worked.
                 let is_read_again = file == FileId::Identity && !self.scrub.corrupted.contains(&file);
                 self.repair(now, file, out);
                 is_read_again.then_some(Part::Identity(0))
             }
         };
-        self.scrub.part = rest.or_else(|| self.file_after(file));
+        self.scrub.part = next_part.or_else(|| self.file_after(file));
         self.scrub.bad_reads = 0;
         true
     }
@@ -286,7 +293,7 @@ impl Journal {
             Part::Slots { entry, first, hash } => self.check_slots(entry, first, hash, bytes),
             Part::Records { entry, ref headers, next, hash } => {
                 let (read, rest) =
-                    headers.split_at(headers.partition_point(|it| it.end() <= start + bytes.len() as u64));
+                    headers.split_at(headers.partition_point(|header| header.end() <= start + bytes.len() as u64));
                 for header in read {
                     let record = slice(header.offset..header.end());
                     require(Header::decode(RECORD_MAGIC, &record) == Some(*header))?;
@@ -297,8 +304,8 @@ impl Journal {
         }
     }
 
-    /// The segments of a journal that has just been opened in which a header or a sealed slot is damaged. Recovery does
-    /// not report that as long as the other copy is intact.
+    /// The segments in which a copy of the segment header or a sealed slot is corrupt, for a journal that has just been
+    /// opened. Recovery does not report such corruption as long as the other copy is intact.
     pub fn segments_with_corrupted_copies(&self, disk: &mut dyn ReadDisk) -> Vec<FileId> {
         let mut check = |entry: &SegmentEntry| {
             // The recovered tail may have no slots yet.
@@ -345,11 +352,12 @@ impl Journal {
         Ok(Part::of_segment(entry, headers, next, hash))
     }
 
-    /// Follows the write of a snapshot's blocks by a read, and judges that read. Returns false if `op` is neither.
+    /// Starts a read after the write of a snapshot's blocks has completed, or checks the result of that read. Returns
+    /// false if `op` is neither that write nor that read.
     fn read_back(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
         let attempts = self.scrub.read_backs.extract_if(.., |(read, _)| *read == op).next().map_or(0, |read| read.1);
-        let draft = self.snapshots.draft.as_ref().filter(|draft| draft.op == Some(op));
-        let written = draft.and_then(|draft| Some((draft.meta(), draft.writing.clone()?.0)));
+        let builder = self.snapshots.builder.as_ref().filter(|builder| builder.op == Some(op));
+        let written = builder.and_then(|builder| Some((builder.meta(), builder.writing.clone()?.0)));
         if attempts == 0 && (written.is_none() || *result != DiskResult::Done) {
             return false;
         }
@@ -360,7 +368,7 @@ impl Journal {
             if attempts < ATTEMPTS {
                 let read = self.read_device(snapshot::file_of(&meta), &snapshot::extent_of_all(&meta, &blocks), out);
                 self.scrub.read_backs.push((read, attempts + 1));
-                self.snapshots.draft.as_mut().expect("checked above").op = Some(read);
+                self.snapshots.builder.as_mut().expect("checked above").op = Some(read);
             } else {
                 self.record_corruption(snapshot::file_of(&meta), out);
                 self.abandon_snapshot(out);
@@ -374,12 +382,12 @@ impl Journal {
 
     // ---- Repairs.
 
-    /// Begins to replace a file that is damaged or missing. [`Journal::advance_repairs`] does the rest.
+    /// Begins to replace a file that is corrupt or missing. [`Journal::advance_repairs`] does the rest.
     pub(crate) fn repair(&mut self, now: Time, file: FileId, out: &mut Vec<Output>) {
         self.snapshots.reusable.retain(|number| FileId::Segment(*number) != file);
         self.snapshots.spares.retain(|number| FileId::Segment(*number) != file);
         if self.next_segment.take_if(|next| next.file() == file).is_some() {
-            self.scrub.found += 1;
+            self.scrub.corrupted_count += 1;
             out.push(Output::Event(NodeEvent::Corrupted { file }));
             self.proceed(now, out);
         }
@@ -402,12 +410,13 @@ impl Journal {
             self.scrub.forget_snapshots();
         }
         if self.scrub.corrupted.insert(file) {
-            self.scrub.found += 1;
+            self.scrub.corrupted_count += 1;
             out.push(Output::Event(NodeEvent::Corrupted { file }));
         }
     }
 
-    /// Returns the index of the snapshot that repairs as much as is possible with the state at `applied`.
+    /// Forgets the corrupt segments that have been dropped. Returns the index that a snapshot must cover to repair as
+    /// many files as is possible with the state at `applied`.
     #[inline]
     pub(crate) fn advance_repairs(&mut self, now: Time, applied: Index) -> Option<Index> {
         self.scrub.next_snapshot_at.take_if(|at| *at <= now);
@@ -426,9 +435,9 @@ impl Journal {
         self.scrub.corrupted.iter().filter_map(needed_index).filter(|index| *index <= applied).max()
     }
 
-    /// How many damaged files were found since the start, and those that are not repaired yet.
+    /// How many corrupt files were found since the node started, and the files that are not repaired yet.
     pub(crate) fn corruption(&self) -> (u64, &BTreeSet<FileId>) {
-        (self.scrub.found, &self.scrub.corrupted)
+        (self.scrub.corrupted_count, &self.scrub.corrupted)
     }
 }
 

@@ -1,10 +1,10 @@
-//! The seal of a disk: a mark that prevents the disk's member from ever voting again. It is unrelated to the seal of a
-//! group commit or of a snapshot.
+//! The seal of a data directory: a mark that prevents its member from ever voting again. It is unrelated to the seal of
+//! a group commit.
 //!
-//! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If the
-//! members on those disks could vote afterwards, the old cluster might keep running beside the new one. So the identity
-//! file is replaced by a sealed one, which every version of Ios refuses to open. Its slots have another magic
-//! number. One operation replaces the file, so sealing is atomic. A seal is permanent.
+//! A cluster that has lost its quorum permanently is rebuilt from the surviving data directories ([`crate::recover`]).
+//! If their members could vote afterwards, the old cluster might keep running beside the new one. So the identity file
+//! is replaced by a sealed one, which every version of Ios refuses to open. Its slots have another magic number. One
+//! operation replaces the file, so sealing is atomic. A seal is permanent.
 
 use super::{
     JournalError,
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 const MAGIC: [u8; 4] = *b"ioSl";
 
-/// Returns the operation that seals a disk, or `None` if it is sealed already. The disk's member must be down.
+/// Returns the operation that seals a data directory, or `None` if it is sealed already. Its member must be down.
 pub fn seal(disk: &mut dyn ReadDisk) -> Result<Option<DiskAction>, JournalError> {
     let exists = disk.files().map_err(JournalError::ListFailed)?.iter().any(|(file, _)| *file == FileId::Identity);
     let mut image = if exists { identity::read(disk).map_err(JournalError::IdentityReadFailed)? } else { Vec::new() };

@@ -8,10 +8,10 @@
 //! The segment's header is written once, when the file is created or reused. It is stored twice, in different disk
 //! blocks. The records can be read without it.
 //!
-//! The same write fills the table with *blank* slots, each of which names its disk, segment and ordinal. Recovery drops
-//! a damaged record only under its blank slot. Zeros, or a block from elsewhere, therefore never pass for the end of
-//! the log. A crash cannot leave a table half filled in a segment that is read: the identity lists a segment only after
-//! its creation is durable.
+//! The same write fills the table with *blank* slots, each of which names its data directory, segment and ordinal.
+//! Recovery drops a bad record as torn only if its slot is blank. So zeros, or a misdirected block, are never mistaken
+//! for the end of the log. A crash cannot leave a table half filled in a segment that is read: the identity lists a
+//! segment only after its creation is durable.
 
 use super::{
     block::{self, BLOCK_BYTES, Block},
@@ -34,12 +34,12 @@ pub(super) const HEADER_COPIES: usize = 2;
 /// Offset of the id table.
 pub(super) const TABLE_OFFSET: u64 = (HEADER_COPIES * BLOCK_BYTES) as u64;
 
-/// The minimum size in bytes of a segment whose id table has room for `records` records.
+/// The minimum size in bytes of a segment whose id table has `records` slots.
 pub fn segment_bytes_min(records: u32) -> u64 {
     data_offset(records) + BLOCK_BYTES as u64
 }
 
-/// Offset of the data area in a segment with room for `records` records.
+/// Offset of the data area in a segment whose id table has `records` slots.
 pub(super) fn data_offset(records: u32) -> u64 {
     TABLE_OFFSET + (u64::from(records) * SLOT_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)
 }
@@ -100,7 +100,7 @@ impl SegmentHeader {
     }
 }
 
-/// The size in bytes of a new segment that has room for a record of `bytes` bytes.
+/// The size in bytes of a new segment that can hold a record of `bytes` bytes.
 pub(super) fn size_for(options: &JournalOptions, bytes: u64) -> u64 {
     options.segment_bytes.max(data_offset(options.segment_records) + bytes)
 }

@@ -11,7 +11,7 @@
 //! The *metadata* of a snapshot ([`SnapshotMeta`]) holds its index, state hash and length, and a checksum over all
 //! blocks. A snapshot is valid once the identity file (*the identity* for short) contains its metadata. The identity is
 //! a safer place for the metadata than the file's name or the file itself, because the identity has six copies and
-//! survives the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that
+//! survives the corruption of four. So a corrupt snapshot is never mistaken for an unfinished one. The same write that
 //! makes the snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file is a
 //! leftover that is removed when the journal is next opened; after that write, older segments are removed or reused. So
 //! a crash between any two disk operations leaves either the old log, or the snapshot and the log that follows the
@@ -24,9 +24,9 @@
 //! One write and one sync store [several](crate::flow_control::pipeline) blocks at once, so that concurrent group
 //! commits still complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
-//! A damaged snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
+//! A corrupt snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
 //! the member has no snapshot until the new one is complete. Because of this risk, a single read error, which may be
-//! transient, does not count as damage.
+//! transient, does not count as corruption.
 
 use super::{
     Identity, Journal, Replay,
@@ -54,7 +54,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MAGIC: [u8; 4] = *b"ioSn";
 /// Size in bytes of the header that precedes the data of each block.
 const FRAME_HEADER_BYTES: usize = 16;
-/// A block counts as damaged after this many read errors in a row.
+/// A block counts as corrupt after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
 /// The journal may always keep this many obsolete files for reuse as segments. Snapshots are not aligned with segments:
 /// for a while no file is freed, and then two are freed at once. If only one file were kept, every second segment would
@@ -82,7 +82,7 @@ struct Header {
     node: NodeId,
     nonce: DataDirectoryId,
     index: Index,
-    /// Those of the state and of the log, in case the identity is lost.
+    /// The state hash and the log hash, for salvaging the snapshot if the identity is lost.
     hashes: (u64, u64),
     /// How many bytes of the stream each block holds.
     block: u32,
@@ -97,7 +97,7 @@ pub(super) struct SnapshotBuilder {
     blocks: u64,
     /// The blocks that wait for a write, with their offsets.
     staged: Vec<(u64, Bytes)>,
-    /// The blocks of `op`, and when their write began.
+    /// The numbers of the blocks that `op` writes, and when that write began.
     pub(super) writing: Option<(Range<u64>, Time)>,
     pipeline: Pipeline,
     /// The write in progress, or the read that checks it.
@@ -109,8 +109,8 @@ pub(super) struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Starts a snapshot of the state after `index`, with `block` bytes of its stream in each block. Returns the draft
-    /// and the operation that creates its file.
+    /// Starts a snapshot of the state after `index`, with `block` bytes of its stream in each block. Returns the
+    /// builder and the operation that creates its file.
     pub(super) fn begin(
         identity: &Identity,
         index: Index,
@@ -163,12 +163,13 @@ impl SnapshotBuilder {
 /// The journal's bookkeeping for snapshots and obsolete files.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Snapshots {
-    /// The valid snapshot, unless it is damaged.
+    /// The valid snapshot, unless it is corrupt.
     pub(super) current: Option<SnapshotMeta>,
-    pub(super) draft: Option<SnapshotBuilder>,
+    pub(super) builder: Option<SnapshotBuilder>,
     /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) finalized: Option<SnapshotMeta>,
-    /// Set when a draft is abandoned for a full or faulty disk, and cleared when the caller has seen that.
+    /// Set when an unfinished snapshot is abandoned because the disk is full or faulty, and cleared when the caller has
+    /// seen that.
     pub(super) has_abandoned_snapshot: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
@@ -179,9 +180,9 @@ pub(super) struct Snapshots {
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
     pub(super) to_remove: VecDeque<FileId>,
-    /// Leftovers that are newer than any intact snapshot. If the identity is outdated, one has the only copy of the
-    /// state. They stay until there is a state for a new snapshot.
-    pub(super) kept: Vec<FileId>,
+    /// Leftover snapshot files that are newer than any intact snapshot. If the identity is outdated, one of them holds
+    /// the only copy of the state. So they are kept until the node has a state from which it starts a new snapshot.
+    pub(super) newer_leftovers: Vec<FileId>,
     /// Block reads in progress: the operation, the snapshot, and the block's number.
     pub(super) reads: Vec<(OpId, SnapshotMeta, u64)>,
     /// Finished block reads that the caller has not taken yet.
@@ -196,15 +197,18 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Sorts the files that a start has found. `current` is the identity's snapshot, unless that is damaged.
+    /// Decides which of the files found at startup to keep and which to remove. `current` is the snapshot that the
+    /// identity lists, unless that snapshot is corrupt.
     pub(super) fn open(files: &[(FileId, u64)], stored: &StoredIdentity, current: Option<SnapshotMeta>) -> Self {
         let mut snapshots = Self { current, ..Self::default() };
-        let named = stored.snapshot.as_ref().map(file_of);
-        for &(file, _) in files.iter().filter(|(file, _)| Some(*file) != named) {
+        let listed_file = stored.snapshot.as_ref().map(file_of);
+        for &(file, _) in files.iter().filter(|(file, _)| Some(*file) != listed_file) {
             match file {
                 FileId::Identity => {}
                 FileId::Segment(number) if number >= stored.oldest_segment => {}
-                FileId::Snapshot(_) if current.is_none() && Some(file) > named => snapshots.kept.push(file),
+                FileId::Snapshot(_) if current.is_none() && Some(file) > listed_file => {
+                    snapshots.newer_leftovers.push(file)
+                }
                 _ => snapshots.to_remove.push_back(file),
             }
         }
@@ -214,18 +218,18 @@ impl Snapshots {
     /// The bytes of the blocks that the disk is writing or reading.
     pub(super) fn bytes_in_progress(&self) -> u64 {
         let written =
-            self.draft.iter().filter_map(|draft| Some(extent_of_all(&draft.meta, &draft.writing.as_ref()?.0)));
+            self.builder.iter().filter_map(|builder| Some(extent_of_all(&builder.meta, &builder.writing.as_ref()?.0)));
         let read = self.reads.iter().map(|(_, meta, number)| extent_of(meta, *number));
         written.chain(read).map(|extent| extent.end - extent.start).sum()
     }
 
     /// The file of operation `op`, if it belongs to a snapshot or an obsolete file.
     pub(super) fn file_of_op(&self, op: OpId) -> Option<FileId> {
-        let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
+        let builder = self.builder.as_ref().filter(|builder| builder.op == Some(op));
         let obsolete_op = self.obsolete_ops.iter().find(|(obsolete_op, _)| *obsolete_op == op);
         let read = self.reads.iter().find(|(read, _, _)| *read == op);
-        let draft = draft.map(|draft| file_of(&draft.meta));
-        draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, meta, _)| file_of(meta)))
+        let builder = builder.map(|builder| file_of(&builder.meta));
+        builder.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, meta, _)| file_of(meta)))
     }
 
     /// Handles a completed block read. Returns false if `op` was not a block read. A failed read never stops the node.
@@ -249,8 +253,8 @@ impl Snapshots {
     /// abandoned. If `op` was a removal, it is retried later. Returns whether `op` was an operation on a snapshot or an
     /// obsolete file.
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
-        if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
-            self.to_remove.push_back(file_of(&draft.meta));
+        if let Some(builder) = self.builder.take_if(|builder| builder.op == Some(op)) {
+            self.to_remove.push_back(file_of(&builder.meta));
             self.has_abandoned_snapshot = true;
             return true;
         }
@@ -266,11 +270,11 @@ impl Snapshots {
         true
     }
 
-    /// Handles the successful completion of an operation on the draft or on an obsolete file.
+    /// Handles the successful completion of an operation on the unfinished snapshot or on an obsolete file.
     pub(super) fn complete_op(&mut self, op: OpId) {
         self.obsolete_ops.retain(|(obsolete_op, _)| *obsolete_op != op);
-        if let Some(draft) = self.draft.as_mut().filter(|draft| draft.op == Some(op)) {
-            draft.op = None;
+        if let Some(builder) = self.builder.as_mut().filter(|builder| builder.op == Some(op)) {
+            builder.op = None;
         }
     }
 
@@ -308,24 +312,24 @@ impl Journal {
         self.is_blocked() || self.full_since().is_some() || self.scrub.next_snapshot_at.is_some()
     }
 
-    /// Whether a snapshot was abandoned for a full or faulty disk. Each abandoned snapshot is reported once.
+    /// Whether a snapshot was abandoned because the disk is full or faulty. Each abandoned snapshot is reported once.
     pub fn take_abandoned_snapshot(&mut self) -> bool {
         core::mem::take(&mut self.snapshots.has_abandoned_snapshot)
     }
 
-    /// The valid snapshot, unless it is damaged.
+    /// The valid snapshot, unless it is corrupt.
     pub fn snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshots.current.as_ref()
     }
 
     /// The index of the snapshot that is being written.
     pub fn partial_index(&self) -> Option<Index> {
-        self.snapshots.draft.as_ref().map(|draft| draft.meta.index)
+        self.snapshots.builder.as_ref().map(|builder| builder.meta.index)
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
-    /// The file of the snapshot that the identity lists is overwritten only if that snapshot is damaged.
-    /// `hashes` are those of the state and of the log.
+    /// The file of the snapshot that the identity lists is overwritten only if that snapshot is corrupt. `hashes` are
+    /// the state hash and the log hash.
     pub fn build_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|meta| meta.index < index), "a snapshot is only replaced by a newer one");
@@ -333,75 +337,79 @@ impl Journal {
         assert!(stored_meta.is_none_or(|meta| meta.index <= index), "the identity refers to no newer snapshot");
         self.abandon_snapshot(out);
         let op = self.next_op();
-        let (draft, create) = SnapshotBuilder::begin(self.identity(), index, hashes, block, Some(op));
-        self.snapshots.to_remove.extend(self.snapshots.kept.drain(..));
+        let (builder, create) = SnapshotBuilder::begin(self.identity(), index, hashes, block, Some(op));
+        self.snapshots.to_remove.extend(self.snapshots.newer_leftovers.drain(..));
         // The new file replaces a leftover of the same name.
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
         out.push(Output::Disk { op, action: create });
-        self.snapshots.draft = Some(draft);
+        self.snapshots.builder = Some(builder);
         self.remove_obsolete(out);
     }
 
     /// Whether the snapshot being written is ready for its next write, or for its metadata.
     pub fn wants_block(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.meta_change.is_none())
+        self.snapshots.builder.as_ref().is_some_and(|builder| builder.op.is_none() && builder.meta_change.is_none())
     }
 
     /// The metadata for the part written so far.
     pub fn partial_snapshot(&self) -> Option<&SnapshotMeta> {
-        self.snapshots.draft.as_ref().map(|draft| &draft.meta)
+        self.snapshots.builder.as_ref().map(|builder| &builder.meta)
     }
 
     /// Adds the next block. It waits in memory for [`Journal::write_blocks`].
     pub fn add_block(&mut self, data: &[u8]) {
-        self.snapshots.draft.as_mut().expect("a snapshot is being written").stage(data);
+        self.snapshots.builder.as_mut().expect("a snapshot is being written").stage(data);
     }
 
     /// How many of the added blocks are not durable yet.
     pub fn pending_blocks(&self) -> usize {
-        self.snapshots.draft.as_ref().map_or(0, |draft| draft.staged.len() + draft.blocks_in_write())
+        self.snapshots.builder.as_ref().map_or(0, |builder| builder.staged.len() + builder.blocks_in_write())
     }
 
-    /// Whether the next write has room for another block, and a single block takes longer than `quick`.
-    pub fn should_gather_blocks(&self, quick: Nanos) -> bool {
+    /// Whether to wait for more blocks before the next write: that write can take another block, and writing a single
+    /// block takes longer than `fast_sync`.
+    pub fn should_gather_blocks(&self, fast_sync: Nanos) -> bool {
         // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
-        let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= quick;
-        let draft = self.snapshots.draft.as_ref().filter(|_| !is_disk_saturated);
-        draft.is_some_and(|it| it.staged.len() < it.pipeline.chunks() && it.pipeline.base_delay() > Some(quick))
+        let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= fast_sync;
+        let builder = self.snapshots.builder.as_ref().filter(|_| !is_disk_saturated);
+        builder.is_some_and(|builder| {
+            builder.staged.len() < builder.pipeline.chunks() && builder.pipeline.base_delay() > Some(fast_sync)
+        })
     }
 
-    /// Writes a pipeline of the added blocks. [`Journal::wants_block`] must be true.
+    /// Writes as many of the added blocks as the pipeline's depth permits. [`Journal::wants_block`] must be true.
     pub fn write_blocks(&mut self, now: Time, out: &mut Vec<Output>) {
         assert!(self.wants_block() && self.pending_blocks() > 0, "one write at a time, and none is empty");
         let op = self.next_op();
-        let draft = self.snapshots.draft.as_mut().expect("checked above");
-        let first = draft.blocks - draft.staged.len() as u64;
-        let count = draft.staged.len().min(draft.pipeline.chunks());
-        out.push(Output::Disk { op, action: draft.write(count) });
-        draft.op = Some(op);
-        draft.writing = Some((first..first + count as u64, now));
+        let builder = self.snapshots.builder.as_mut().expect("checked above");
+        let first = builder.blocks - builder.staged.len() as u64;
+        let count = builder.staged.len().min(builder.pipeline.chunks());
+        out.push(Output::Disk { op, action: builder.write(count) });
+        builder.op = Some(op);
+        builder.writing = Some((first..first + count as u64, now));
     }
 
     /// Finalizes the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot
     /// must be durable already.
     pub fn finalize_snapshot(&mut self) {
         assert!(self.wants_block() && self.pending_blocks() == 0, "a snapshot is finalized when all of it is durable");
-        let draft = self.snapshots.draft.as_mut().expect("checked above");
-        let meta = draft.meta;
+        let builder = self.snapshots.builder.as_mut().expect("checked above");
+        let meta = builder.meta;
         let old_meta = self.identity.stored.snapshot.replace(meta);
-        draft.replaced_file = old_meta.map(|old_meta| file_of(&old_meta)).filter(|file| *file != file_of(&meta));
-        draft.meta_change = Some(self.identity.record_change());
+        builder.replaced_file = old_meta.map(|old_meta| file_of(&old_meta)).filter(|file| *file != file_of(&meta));
+        builder.meta_change = Some(self.identity.record_change());
         self.drop_segments(meta.index);
     }
 
-    /// Takes the segments out of use that the snapshot at `index` replaces. The newest one always stays.
+    /// Takes the segments that the snapshot at `index` replaces out of use. The newest segment always stays.
     fn drop_segments(&mut self, index: Index) {
         self.identity.stored.lost_tail.take_if(|lost| lost.through <= index);
         let newest = self.segment().number;
         let lost = self.first_lost_tail();
         let stored = &mut self.identity.stored;
-        let needed = self.manifest.iter().find(|entry| entry.highest_index > index).map_or(newest, |it| it.number);
-        let oldest = needed.min(lost.map_or(newest, |lost| lost.segment));
+        let first_needed =
+            self.manifest.iter().find(|entry| entry.highest_index > index).map_or(newest, |entry| entry.number);
+        let oldest = first_needed.min(lost.map_or(newest, |lost| lost.segment));
         if oldest > stored.oldest_segment {
             stored.oldest_segment = oldest;
             self.identity.record_change();
@@ -410,19 +418,19 @@ impl Journal {
 
     /// Abandons the snapshot being written. Panics if that snapshot is already being finalized.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
-        let Some(draft) = self.snapshots.draft.take_if(|draft| draft.meta_change.is_none()) else {
-            assert!(self.snapshots.draft.is_none(), "a snapshot that is being finalized is not given up");
+        let Some(builder) = self.snapshots.builder.take_if(|builder| builder.meta_change.is_none()) else {
+            assert!(self.snapshots.builder.is_none(), "a snapshot that is being finalized is not given up");
             return;
         };
-        let file = file_of(&draft.meta);
-        self.snapshots.obsolete_ops.extend(draft.op.map(|op| (op, file)));
+        let file = file_of(&builder.meta);
+        self.snapshots.obsolete_ops.extend(builder.op.map(|op| (op, file)));
         self.snapshots.to_remove.push_back(file);
         self.remove_obsolete(out);
     }
 
     /// Whether a snapshot is being finalized.
     pub fn is_finalizing_snapshot(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.meta_change.is_some())
+        self.snapshots.builder.as_ref().is_some_and(|builder| builder.meta_change.is_some())
     }
 
     /// The snapshot that has just become valid. Each snapshot is returned only once.
@@ -430,25 +438,25 @@ impl Journal {
         self.snapshots.finalized.take()
     }
 
-    /// Makes the draft the current snapshot once its metadata is durable, and removes obsolete files.
+    /// Makes the new snapshot the current one once its metadata is durable, and removes obsolete files.
     pub(super) fn proceed_with_snapshot(&mut self, now: Time, out: &mut Vec<Output>) {
-        if let Some(draft) = self.snapshots.draft.as_mut().filter(|draft| draft.op.is_none())
-            && let Some((blocks, since)) = draft.writing.take()
+        if let Some(builder) = self.snapshots.builder.as_mut().filter(|builder| builder.op.is_none())
+            && let Some((blocks, since)) = builder.writing.take()
         {
-            let extent = extent_of_all(&draft.meta, &blocks);
-            draft.pipeline.observe(blocks.count(), now.since(since), Nanos::ZERO);
+            let extent = extent_of_all(&builder.meta, &blocks);
+            builder.pipeline.observe(blocks.count(), now.since(since), Nanos::ZERO);
             self.measure_write(extent.end - extent.start, now.since(since));
         }
-        let meta_change = self.snapshots.draft.as_ref().and_then(|draft| draft.meta_change);
+        let meta_change = self.snapshots.builder.as_ref().and_then(|builder| builder.meta_change);
         if meta_change.is_some_and(|change| self.identity.is_durable(change)) {
-            let draft = self.snapshots.draft.take().expect("checked above");
+            let builder = self.snapshots.builder.take().expect("checked above");
             self.clear_disk_full();
-            self.snapshots.current = Some(draft.meta);
-            self.snapshots.finalized = Some(draft.meta);
+            self.snapshots.current = Some(builder.meta);
+            self.snapshots.finalized = Some(builder.meta);
             self.snapshots.read_errors.clear();
             self.scrub.forget_snapshots();
-            self.locations.forget_up_to(draft.meta.index);
-            self.snapshots.to_remove.extend(draft.replaced_file);
+            self.locations.forget_up_to(builder.meta.index);
+            self.snapshots.to_remove.extend(builder.replaced_file);
         }
         if let Some(meta) = self.snapshots.current.filter(|_| self.ready()) {
             self.drop_segments(meta.index);
@@ -466,7 +474,7 @@ impl Journal {
         self.capacity_for_spares().min(SPARES_MIN + (2 * meta.length / self.options.segment_bytes) as usize)
     }
 
-    /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was finalized.
+    /// Records that the disk is not full any more. Called when a segment was created or a snapshot was finalized.
     pub(super) fn clear_disk_full(&mut self) {
         self.disk_full = None;
         self.snapshots.are_removals_paused = false;
@@ -492,8 +500,8 @@ impl Journal {
         let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
             .map(FileId::Segment)
             .chain(stored.snapshot.iter().chain(self.partial_snapshot()).map(file_of))
-            .chain(snapshots.draft.as_ref().and_then(|draft| draft.replaced_file))
-            .chain(snapshots.to_remove.iter().chain(&snapshots.kept).copied())
+            .chain(snapshots.builder.as_ref().and_then(|builder| builder.replaced_file))
+            .chain(snapshots.to_remove.iter().chain(&snapshots.newer_leftovers).copied())
             .chain(snapshots.obsolete_ops.iter().map(|(_, file)| *file))
             .collect();
         let is_leaked = |file: &&FileId| match file {
@@ -554,7 +562,7 @@ pub(super) fn extent_of_all(meta: &SnapshotMeta, blocks: &Range<u64>) -> Range<u
     offset_of(meta, blocks.start)..extent_of(meta, blocks.end - 1).end
 }
 
-/// Whether `bytes` are exactly these blocks, undamaged.
+/// Whether `bytes` are exactly these blocks, and are intact.
 pub(super) fn are_frames(meta: &SnapshotMeta, blocks: &Range<u64>, bytes: &Bytes) -> bool {
     let frames = bytes.chunks(FRAME_HEADER_BYTES + meta.block as usize).map(|frame| bytes.slice_ref(frame));
     frames.len() == blocks.clone().count()
@@ -578,7 +586,7 @@ pub(super) fn is_frame(bytes: &[u8]) -> bool {
     bytes.len() > FRAME_HEADER_BYTES && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
 }
 
-/// The content of a block, if the block is undamaged and has the expected number and index.
+/// The content of a block, if the block is intact and has the expected number and index.
 pub(super) fn unframe(meta: &SnapshotMeta, number: u64, bytes: &Bytes) -> Option<Bytes> {
     let is_intact = bytes.len() == FRAME_HEADER_BYTES + meta.bytes_of(number)
         && is_frame(bytes)
@@ -603,8 +611,8 @@ pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, meta: &SnapshotMeta, replay
     sum == meta.checksum && replay.finish_snapshot(meta)
 }
 
-/// The owner of a snapshot file, and the metadata of its blocks up to the first damaged one. If any are missing, the
-/// state will not have the metadata's hash.
+/// The owner of a snapshot file, and the metadata of its blocks up to the first corrupt one. If any blocks are missing,
+/// the restored state will not match the metadata's hash.
 pub(super) fn describe(
     disk: &mut dyn ReadDisk,
     file: FileId,

@@ -1,7 +1,8 @@
-//! Keeps the log out of the space that the next snapshot needs ([`crate::options::disk_budget`]).
+//! Limits the disk space of the log, so that the next snapshot still fits ([`crate::options::disk_budget`]).
 //!
-//! A *held* log gets no further segment. That is safe, because it looks like a slow disk. It is live, because the log
-//! is held only while a snapshot or a removal makes progress, and those wait for no record.
+//! While the log is *held*, no further segment is created. That is safe, because to the replica it looks like a slow
+//! disk. It cannot deadlock, because the log is held only while a snapshot or a removal is making progress, and neither
+//! waits for a record.
 
 use super::{Journal, snapshot::Snapshots, writer::WriterStage};
 use crate::{ids::Index, interface::Output, time::Time};
@@ -13,17 +14,18 @@ impl Journal {
         self.manifest.iter().fold(0, |sum, entry| sum.saturating_add(entry.size))
     }
 
-    /// How many more bytes of records surely fit into the log's space, after those that wait.
+    /// How many more bytes of records are certain to fit into the log's disk space, after the records that are waiting.
     pub(crate) fn free_log_capacity(&self) -> u64 {
         let free = self.options.log_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.log_bytes()));
-        // Large records can leave half of each segment empty, and a segment has a header and an id table.
+        // Count only a third, because large records can leave half of each segment empty, and each segment also has a
+        // header and an id table.
         (free / 3).saturating_sub(self.backlog() as u64)
     }
 
     /// How many obsolete segments fit beside those in use.
     pub(super) fn capacity_for_spares(&self) -> usize {
-        let room = |limit: u64| limit.saturating_sub(self.log_bytes()) / self.options.segment_bytes;
-        self.options.log_bytes.map_or(usize::MAX, |limit| room(limit).max(1) as usize)
+        let free_segments = |limit: u64| limit.saturating_sub(self.log_bytes()) / self.options.segment_bytes;
+        self.options.log_bytes.map_or(usize::MAX, |limit| free_segments(limit).max(1) as usize)
     }
 
     /// Whether a snapshot at `index` would cover a segment that the current snapshot does not.
@@ -37,9 +39,9 @@ impl Journal {
     /// Holds the log while it is at its limit and space is being freed, provided that the caller `may_wait` for that.
     #[inline]
     pub(crate) fn limit_log(&mut self, now: Time, may_wait: bool, out: &mut Vec<Output>) {
-        let Snapshots { draft, obsolete_ops, to_remove, .. } = &self.snapshots;
+        let Snapshots { builder, obsolete_ops, to_remove, .. } = &self.snapshots;
         let bytes = || self.log_bytes().saturating_add(to_remove.len() as u64 * self.options.segment_bytes);
-        let frees_space = draft.is_some() || !obsolete_ops.is_empty();
+        let frees_space = builder.is_some() || !obsolete_ops.is_empty();
         let is_held = may_wait && frees_space && self.options.log_bytes.is_some_and(|limit| bytes() >= limit);
         if core::mem::replace(&mut self.snapshots.is_log_held, is_held) && !is_held {
             self.proceed(now, out);

@@ -32,12 +32,12 @@ const PENDING_SLOTS_MAX: usize = 128;
 /// Unstarted -> Syncing -> UpdatingIdentity -> Running -> Closed
 /// Running -> Rolling -> UpdatingIdentity -> Running
 /// ```
-/// A start that has no segment to append to rolls before it runs.
+/// If there is no segment to append to at startup, the journal passes through `Rolling` before `Running`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriterStage {
     /// The disk has been read, and nothing is written yet.
     Unstarted,
-    /// What a crash may have left in the page cache is being written again.
+    /// The data that a crash may have left in the page cache is being written again.
     Syncing,
     /// Records wait until the identity's change with this number is durable.
     UpdatingIdentity { change: u64 },
@@ -45,7 +45,7 @@ pub(super) enum WriterStage {
     Running,
     /// The segment is full. Its last round is being sealed, and the next segment is needed.
     Rolling { since: Time },
-    /// The node stops, and the manifest has the end of the log.
+    /// The node is shutting down, and the manifest records the end of the log.
     Closed,
 }
 
@@ -85,10 +85,10 @@ pub(super) struct Round {
     slots: Vec<Header>,
 }
 
-/// One disk write under construction. Small pieces share a buffer, large payloads are written from their own buffers.
+/// One disk write under construction. Small chunks share a buffer, large payloads are written from their own buffers.
 struct WriteBuilder {
     buffer: Vec<u8>,
-    /// Each piece, with the file offset at which it is written.
+    /// Each chunk, with the file offset at which it is written.
     chunks: Vec<(u64, Chunk)>,
 }
 
@@ -119,8 +119,8 @@ impl Cursor {
 }
 
 impl Tail {
-    /// The writes that make the tail durable and sealed, the first one last. Each needs a sync of its own, because a
-    /// slot must never be durable before its record.
+    /// The writes that make the tail durable and sealed, in reverse order. Each needs a sync of its own, because a slot
+    /// must never be durable before its record.
     pub(super) fn writes(self) -> Vec<DiskAction> {
         let (headers, records): (Vec<Header>, Vec<Record>) = self.unsynced.into_iter().unzip();
         let mut slots = WriteBuilder::with_capacity_for(self.unsealed.len(), &[]);
@@ -181,6 +181,7 @@ impl Journal {
         self.cursor.expect("a running journal appends to its segment")
     }
 
+    /// Starts the next write of the opening, or the update of the identity if no write is left.
     fn sync_recovered(&mut self, now: Time, out: &mut Vec<Output>) {
         let Some(action) = self.opening_writes.pop() else {
             return self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
@@ -210,8 +211,9 @@ impl Journal {
         self.proceed(now, out);
     }
 
-    /// Records that the torn record had been acknowledged. As after any lost tail, later records go to a new segment.
-    /// Returns false if the journal is too busy to begin with that.
+    /// Records the tail as lost, because a record that recovery dropped as torn turns out to have been acknowledged. As
+    /// after any lost tail, later records go to a new segment. Returns false, and does nothing, if the writer is not in
+    /// the stage `Running`.
     pub(crate) fn lose_tail(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
         if self.stage != WriterStage::Running {
             return false;
@@ -235,7 +237,7 @@ impl Journal {
         self.identity.waiting_since().is_none()
     }
 
-    /// Creates the next segment, with room for a record of `bytes` bytes, unless that has to wait.
+    /// Creates the next segment, large enough for a record of `bytes` bytes, unless the creation has to wait.
     fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
         if self.creation.is_some() || !self.may_create() || self.snapshots.is_log_held {
             return;
@@ -270,7 +272,7 @@ impl Journal {
     }
 
     /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
-    /// segment is used if it has room for the first staged record (the oldest one that waits for a round).
+    /// segment is used if it can hold the first staged record (the oldest one that waits for a round).
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, Record::footprint);
         let next = self.next_segment.filter(|next| Cursor::start_of(next).has_capacity(next, 1, bytes));
@@ -309,8 +311,8 @@ impl Journal {
     pub(super) fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut fitting_count = 0;
         let mut bytes = 0;
-        for item in &self.staged {
-            bytes += item.footprint();
+        for record in &self.staged {
+            bytes += record.footprint();
             if !self.cursor().has_capacity(self.segment(), fitting_count as u64 + 1, bytes) {
                 break;
             }
@@ -328,14 +330,14 @@ impl Journal {
     fn write_round(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
         assert!(self.round.is_none(), "one round at a time");
         let mut staged = core::mem::take(&mut self.staged);
-        let items = &staged[..count];
-        let headers = self.assign_positions(items);
+        let round_records = &staged[..count];
+        let headers = self.assign_positions(round_records);
         let slots = if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
-        let mut chunks = WriteBuilder::with_capacity_for(slots.len(), items);
+        let mut chunks = WriteBuilder::with_capacity_for(slots.len(), round_records);
         chunks.slots(&slots);
-        chunks.records(&headers, items);
-        let bytes = items.iter().map(|item| item.footprint() as usize).sum();
+        chunks.records(&headers, round_records);
+        let bytes = round_records.iter().map(|record| record.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
         self.staged_bytes -= bytes;
@@ -359,8 +361,8 @@ impl Journal {
         has_no_waiter || is_seal_due || self.options.seal == Seal::Eager
     }
 
-    /// Assigns the next positions in the current segment to `items`, and returns their headers.
-    fn assign_positions(&mut self, items: &[Record]) -> Vec<Header> {
+    /// Assigns the next positions in the current segment to `records`, and returns their headers.
+    fn assign_positions(&mut self, records: &[Record]) -> Vec<Header> {
         let identity = &self.identity.stored.identity;
         let Cursor { ordinal, offset } = self.cursor();
         let mut next = Header {
@@ -378,9 +380,9 @@ impl Journal {
             digest: Digest(0),
             state: None,
         };
-        let mut headers = Vec::with_capacity(items.len());
-        for item in items {
-            let header = next.describe(item);
+        let mut headers = Vec::with_capacity(records.len());
+        for record in records {
+            let header = next.describe(record);
             headers.push(header);
             next.ordinal = header.ordinal + 1;
             next.offset = header.end();
@@ -429,11 +431,11 @@ impl Journal {
 }
 
 impl WriteBuilder {
-    fn with_capacity_for(slots: usize, items: &[Record]) -> Self {
+    fn with_capacity_for(slots: usize, records: &[Record]) -> Self {
         let copied_bytes = |length| if length < ZERO_COPY_BYTES_MIN { length } else { 0 };
-        let payload = |item: &Record| item.payload().map_or(0, |payload| copied_bytes(payload.len()));
-        let records: usize = items.iter().map(|item| HEADER_BYTES + payload(item) + ALIGN as usize).sum();
-        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), chunks: Vec::new() }
+        let payload = |record: &Record| record.payload().map_or(0, |payload| copied_bytes(payload.len()));
+        let record_bytes: usize = records.iter().map(|record| HEADER_BYTES + payload(record) + ALIGN as usize).sum();
+        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + record_bytes), chunks: Vec::new() }
     }
 
     /// Adds the slots of consecutive records.
@@ -447,13 +449,13 @@ impl WriteBuilder {
         self.chunks.push((slot_offset(first.ordinal), Chunk::Buffered { from, to: self.buffer.len() }));
     }
 
-    fn records(&mut self, headers: &[Header], items: &[Record]) {
+    fn records(&mut self, headers: &[Header], records: &[Record]) {
         let Some(first) = headers.first() else { return };
         let mut from = self.buffer.len();
         let mut offset = first.offset;
-        for (header, item) in headers.iter().zip(items) {
+        for (header, record) in headers.iter().zip(records) {
             header.encode(RECORD_MAGIC, &mut self.buffer);
-            let Some(payload) = item.payload() else { continue };
+            let Some(payload) = record.payload() else { continue };
             if payload.len() < ZERO_COPY_BYTES_MIN {
                 self.buffer.extend_from_slice(payload);
             } else {
@@ -473,11 +475,11 @@ impl WriteBuilder {
 
     fn write(self, file: FileId) -> DiskAction {
         let buffer = Bytes::from(self.buffer);
-        let bytes = |piece| match piece {
+        let bytes = |chunk| match chunk {
             Chunk::Buffered { from, to } => buffer.slice(from..to),
             Chunk::ZeroCopy(payload) => payload,
         };
-        let writes = self.chunks.into_iter().map(|(offset, piece)| (offset, bytes(piece))).collect();
+        let writes = self.chunks.into_iter().map(|(offset, chunk)| (offset, bytes(chunk))).collect();
         DiskAction::Write { file, writes }
     }
 }

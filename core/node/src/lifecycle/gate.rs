@@ -1,7 +1,8 @@
 //! Decides which connections reach the node.
 //!
-//! The dialer sends its [`Handshake`], and the other end answers with its own. If [`Gate::admits`] the answer, the
-//! dialer makes the connection its link, and its node sends `Hello`. The other end follows the [`Route`] of that.
+//! The dialer sends its [`Handshake`], and the other end responds with its own. If [`Gate::admits`] the response, the
+//! dialer makes the connection its link, and its node sends `Hello`. The other end handles that `Hello` as its
+//! [`Route`] says.
 //!
 //! The gate only withholds connections and pauses its node. So no lost, late or false message can break agreement.
 
@@ -55,7 +56,7 @@ impl Gate {
         self.exchange_handshake(node, &|id, _| id == peer)
     }
 
-    /// The answer to a caller, whether it is admitted or not.
+    /// The response to a caller, whether it is admitted or not.
     pub fn respond<S: Service>(&self, node: &Node<S>, caller: &Handshake) -> Handshake {
         self.exchange_handshake(node, &|_, addresses| addresses.shares_peer_with(&caller.addresses))
     }
@@ -151,26 +152,28 @@ impl Gate {
         relation.is_none() && wants_link && is_of_use && self.metadata.quarantine.is_none()
     }
 
-    /// Whether the voter at `address` has taken this cluster over. A copy of its disk elsewhere proves nothing.
+    /// Whether the voter at `address` has taken this cluster over. A copy of its data directory elsewhere proves
+    /// nothing.
     fn is_successor<S: Service>(&self, node: &Node<S>, other: &Handshake, address: &str) -> bool {
         let Some(cluster) = node.status().cluster else { return false };
-        let mut there =
-            node.membership().voters.into_values().filter(|it| it.addresses.peer.as_deref() == Some(address));
+        let mut voters_at_address =
+            node.membership().voters.into_values().filter(|voter| voter.addresses.peer.as_deref() == Some(address));
         ![None, self.metadata.dismissed].contains(&other.cluster)
-            && there.any(|voter| other.ancestry.ancestors.contains(&(cluster, voter.nonce)))
+            && voters_at_address.any(|voter| other.ancestry.ancestors.contains(&(cluster, voter.nonce)))
     }
 
-    /// Follows the members of the node. Call it at least once a second. Returns a link to close: an empty disk that is
-    /// refused introduces itself again, because the other cluster may have begun meanwhile.
+    /// Tracks the node's membership. Call it at least once a second. Returns a link to close: a member with an empty
+    /// data directory that is rejected repeats its handshake, because the other cluster may have bootstrapped
+    /// meanwhile.
     pub fn observe<S: Service>(&mut self, node: &Node<S>, now: UnixTime) -> Option<NodeId> {
         self.foreign_members.retain(|(at, ..)| now.since(*at) < FOREIGN_MEMBER_MEMORY);
         let Report { status, rejection, .. } = node.report();
         // A learner passes through old epochs, and is not among the members.
         if node.votes() && status.cluster.is_some() {
-            let mut before = core::mem::replace(&mut self.metadata.addresses, node.addresses());
+            let mut previous_addresses = core::mem::replace(&mut self.metadata.addresses, node.addresses());
             // With etcd's flags, only a connected member tells its client address.
             for (id, addresses) in &mut self.metadata.addresses {
-                addresses.client = addresses.client.take().or_else(|| before.remove(id)?.client);
+                addresses.client = addresses.client.take().or_else(|| previous_addresses.remove(id)?.client);
             }
             self.metadata.are_addresses_logged |= node.are_addresses_logged();
         }
@@ -179,7 +182,9 @@ impl Gate {
             self.metadata.former_members.clear();
             self.metadata.former_roles.clear();
         }
-        rejection.filter(|_| status.cluster.is_none() && status.role == ReportedRole::Bootstrapping).map(|(by, _)| by)
+        rejection
+            .filter(|_| status.cluster.is_none() && status.role == ReportedRole::Bootstrapping)
+            .map(|(peer, _)| peer)
     }
 
     /// The value of [`Report::foreign_members`].

@@ -10,7 +10,7 @@ use crate::{
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// For how long after its bootstrap a founder gives way to an older cluster.
+/// For how long after a single-member bootstrap the member still yields to an older cluster.
 const YIELD_PERIOD: Nanos = Nanos::secs(24 * 3600);
 
 /// A driver keeps two copies, and replaces each atomically.
@@ -56,7 +56,7 @@ impl Metadata {
         [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()
     }
 
-    /// `None` if the bytes are damaged.
+    /// `None` if the bytes are corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (checksum, body) = bytes.split_first_chunk()?;
         postcard::from_bytes(body).ok().filter(|_| crc32fast::hash(body).to_le_bytes() == *checksum)
@@ -87,8 +87,8 @@ impl Metadata {
         let is_back = |former: &Addresses| self.addresses.values().any(|member| member.shares_peer_with(former));
         self.former_members
             .iter()
-            .filter(|(_, it)| !is_back(it))
-            .filter_map(|(id, it)| Some((*id, it.peer.clone()?)))
+            .filter(|(_, former)| !is_back(former))
+            .filter_map(|(id, former)| Some((*id, former.peer.clone()?)))
             .collect()
     }
 
@@ -99,7 +99,8 @@ impl Metadata {
         }
     }
 
-    /// Whether this disk gives way to an older cluster. The limits keep strangers from stopping a cluster in use.
+    /// Whether this member yields to an older cluster. The limits keep unauthenticated peers from stopping a cluster
+    /// that is in use.
     pub(super) fn yields_to_older_cluster(&self, identity: &Identity, now: UnixTime) -> bool {
         let is_alone = identity.entered.as_ref().is_none_or(|epoch| epoch.draft.members.len() == 1);
         self.founded_at.is_some_and(|founded_at| match &identity.bootstrapped {

@@ -7,7 +7,7 @@
 //! | [`Gate`] | which connections reach the node, and when another cluster puts it in quarantine |
 //! | [`Survivor`] | whether one disk may become a new cluster |
 //!
-//! What they must remember is the [`Metadata`]. The programs and the simulator only perform their steps.
+//! What they must remember is the [`Metadata`]. The binaries and the simulator only perform their steps.
 
 mod gate;
 mod metadata;

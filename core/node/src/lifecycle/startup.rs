@@ -14,11 +14,11 @@ use crate::{
 use alloc::{boxed::Box, string::String, vec::Vec};
 use core::mem::replace;
 
-/// What the operator asks for.
+/// What the operator requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Intent {
     pub when_empty: WhenEmpty,
-    /// Refuse a disk that has finished its first start, so that nobody leaves `when_empty` in place.
+    /// Reject a data directory that has finished its first start, so that nobody leaves `when_empty` in place.
     pub is_first_start: bool,
     /// `--initial-cluster-token`, if it is given.
     pub token: Option<String>,
@@ -48,7 +48,7 @@ pub enum Contents {
     Empty,
     /// A state that a tool has put there, for a new cluster.
     Backup,
-    /// The identity is `None` if it is damaged.
+    /// The identity is `None` if it is corrupt.
     Disk(Option<Box<Identity>>, Box<Metadata>),
 }
 
@@ -57,11 +57,12 @@ pub enum Step {
     /// Install an empty disk. Like the next two steps, it has the metadata to [complete](Metadata::of_cluster).
     Bootstrap(Metadata),
     Restore(Metadata),
-    /// Ask the cluster for its membership. If the [`Joiner`] finds a place, install a disk, and set any other aside.
+    /// Request the cluster's membership. If the [`Joiner`] finds an id to join with, install a new data directory, and
+    /// set any other aside.
     Join(Metadata),
     /// Pause before the next attempt.
     Wait,
-    /// Take over as a [`Survivor`](super::Survivor) that accepts any loss, or report the refusal.
+    /// Take over as a [`Survivor`](super::Survivor) that accepts any loss, or report the rejection.
     TakeOver,
     /// Warn that `--force-new-cluster` is ignored, because the previous start had it too.
     IgnoreForce,
@@ -96,7 +97,7 @@ impl Startup {
         Self { intent, ..Self::default() }
     }
 
-    /// The result of [`Step::Listen`]: the valid introductions of callers whose certificates fit their addresses.
+    /// The result of [`Step::Listen`]: the valid handshakes of callers whose certificates match their addresses.
     pub fn heard(&mut self, callers: Vec<Handshake>) {
         self.callers = Some(callers);
     }
@@ -108,17 +109,17 @@ impl Startup {
             (Contents::Backup, WhenEmpty::Bootstrap) => self.install(WhenEmpty::Restore, now),
             (Contents::Backup, _) => Err(StartRejection::Backup),
             (Contents::Empty, _) if replace(&mut self.has_tried, false) => Ok(Step::Wait),
-            (Contents::Empty, how) => self.install(how, now),
+            (Contents::Empty, when_empty) => self.install(when_empty, now),
         }
     }
 
-    fn install(&mut self, how: WhenEmpty, now: UnixTime) -> Result<Step, StartRejection> {
+    fn install(&mut self, when_empty: WhenEmpty, now: UnixTime) -> Result<Step, StartRejection> {
         self.has_tried = true;
         self.has_handled_force = true;
         let joined = Metadata { was_forced: self.intent.forces_new_cluster, ..Metadata::default() };
         let token = self.intent.token.clone().or(self.intent.default_token.clone());
         let first = Metadata { ancestry: Ancestry { token, ancestors: Vec::new() }, ..joined.clone() };
-        match how {
+        match when_empty {
             WhenEmpty::Refuse => Err(StartRejection::Empty),
             WhenEmpty::Bootstrap => Ok(Step::Bootstrap(Metadata {
                 founded_at: Some(now),
@@ -142,7 +143,7 @@ impl Startup {
         // Such a disk holds nothing, and so must not bind the operator.
         let is_unused = stored.founded_at.is_some()
             && stored.quarantine.is_none()
-            && identity.is_some_and(|it| it.bootstrapped.is_none());
+            && identity.is_some_and(|identity| identity.bootstrapped.is_none());
         let is_corrected =
             self.intent.first_members.as_ref().zip(stored.first_members.as_ref()).is_some_and(|(new, old)| new != old);
         match when_empty {
@@ -153,7 +154,7 @@ impl Startup {
             }
             _ if !is_first_start => {}
             WhenEmpty::Join if identity.is_some_and(Identity::awaits_vote) => {}
-            // The driver keeps a disk that is the one to install, and refuses any other.
+            // The driver keeps a data directory that is the one to install, and rejects any other.
             WhenEmpty::Bootstrap | WhenEmpty::Restore if !has_served => return self.install(when_empty, now),
             _ => return Err(StartRejection::Occupied),
         }
@@ -161,7 +162,7 @@ impl Startup {
             return Ok(if stored.was_forced { Step::IgnoreForce } else { Step::TakeOver });
         }
 
-        // A refused takeover uses the flag up too. Otherwise it would act at some later start, when peers are down.
+        // A rejected takeover uses the flag up too. Otherwise it would act at some later start, when peers are down.
         let mut metadata = Metadata { was_forced: forces_new_cluster, ..stored.clone() };
         let is_bootstrapped = identity.is_none_or(|identity| identity.bootstrapped.is_some());
         let is_own_token = !is_bootstrapped && metadata.ancestry.ancestors.is_empty();
@@ -173,7 +174,9 @@ impl Startup {
         }
         // etcd's flags keep saying "new" after the disk is lost, and may list no member that could object.
         let may_have_lost_disk = metadata.ancestry.token.is_some() && metadata.quarantine.is_none();
-        if let Some(identity) = identity.filter(|it| may_have_lost_disk && metadata.yields_to_older_cluster(it, now)) {
+        if let Some(identity) =
+            identity.filter(|identity| may_have_lost_disk && metadata.yields_to_older_cluster(identity, now))
+        {
             let Some(callers) = &self.callers else { return Ok(Step::Listen) };
             let older = callers.iter().find(|caller| metadata.conflicts_with_existing_cluster(caller, identity, now));
             metadata.quarantine = older.map(|caller| Quarantine::ClusterConflict(Box::new(caller.clone())));
@@ -182,7 +185,7 @@ impl Startup {
     }
 }
 
-/// How an empty member finds its place in a cluster.
+/// How an empty member finds the id with which it joins a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Joiner {
     /// It knows its id. `is_linked` says whether a member hears a voter with that id.
@@ -208,18 +211,20 @@ impl Joiner {
     /// An outdated membership does no harm: the new disk is a learner, and only a change in the log gives it a vote.
     pub fn find_join_target<'r>(&self, memberships: &'r [Membership]) -> Result<(NodeId, &'r Membership), JoinBlocker> {
         let running = memberships.iter().filter(|membership| membership.bootstrapped.is_some());
-        let membership =
-            running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(JoinBlocker::NoCluster)?;
+        let membership = running
+            .max_by_key(|membership| (membership.leader.is_some(), membership.in_force.epoch))
+            .ok_or(JoinBlocker::NoCluster)?;
         match self {
             Self::Id { id, is_linked } if *is_linked || membership.learners.contains_key(id) => {
                 Err(JoinBlocker::StillRuns(*id))
             }
             Self::Id { id, .. } => Ok((*id, membership)),
             Self::Address(own) => {
-                let reserved = membership.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own));
+                let reserved =
+                    membership.reservations.iter().find(|(_, reservation)| reservation.addresses.shares_peer_with(own));
                 let voter = membership.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own));
-                let place = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, membership));
-                place.ok_or(voter.map_or(JoinBlocker::NotReserved, |(id, _)| JoinBlocker::AlreadyMember(*id)))
+                let target = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, membership));
+                target.ok_or(voter.map_or(JoinBlocker::NotReserved, |(id, _)| JoinBlocker::AlreadyMember(*id)))
             }
         }
     }

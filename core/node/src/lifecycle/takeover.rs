@@ -1,7 +1,7 @@
 //! One disk of a cluster without a quorum becomes a cluster of one. [`crate::recover`] says what it holds.
 //!
-//! The driver locks the disk, and reads it as a [`Survivor`]. It exchanges introductions with all peers for a while,
-//! and calls [`Survivor::check`]. Then it writes the successor, seals the old disk, and only then commits the new one.
+//! The driver locks the disk, and reads it as a [`Survivor`]. It exchanges handshakes with all peers for a while, and
+//! calls [`Survivor::check`]. Then it writes the successor, seals the old disk, and only then commits the new one.
 
 use super::Metadata;
 use crate::{
@@ -85,7 +85,7 @@ impl<S: Service> Survivor<S> {
         let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.draft.clone()).ok());
         let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
         let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
-        // Peers repair a damaged log, and complete a bootstrap. Nobody does that for the only member.
+        // Peers repair a corrupt log, and complete a bootstrap. Nobody does that for the only member.
         let is_fit = if quorums.members().len() == 1 { !disk.is_corrupted() } else { identity.promised > View::ZERO };
         let is_cluster_known = !disk.is_identity_lost || metadata.cluster.is_some();
         let is_corrupted = disk.is_corrupted() && !identity.incarnation.is_retired();
@@ -135,7 +135,7 @@ impl<S: Service> Survivor<S> {
         })
     }
 
-    /// The peer addresses of the members to ask.
+    /// The peer addresses of the members to query.
     pub fn peers(&self) -> BTreeMap<NodeId, String> {
         let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.handshake.node);
         others.filter_map(|(id, Addresses { peer, .. })| Some((*id, peer.clone()?))).collect()
@@ -149,14 +149,14 @@ impl<S: Service> Survivor<S> {
         self.is_of_cluster(other) && !other.forks.contains(self.handshake.node)
     }
 
-    /// The members that answer and have a longer log. Combining the disks would save more.
-    pub fn fresher(&self, answers: &[Handshake]) -> NodeSet {
+    /// The members that respond and have a longer log. Combining the disks would save more.
+    pub fn fresher(&self, responses: &[Handshake]) -> NodeSet {
         let has_more = |other: &&Handshake| self.shares_log_with(other) && other.last > self.handshake.last;
-        answers.iter().filter(|_| self.missing.is_some()).filter(has_more).map(|other| other.node).collect()
+        responses.iter().filter(|_| self.missing.is_some()).filter(has_more).map(|other| other.node).collect()
     }
 
-    /// `dead` is `None` unless the operator accepts a loss. It never overrides what a member answers.
-    pub fn check(&self, answers: &[Handshake], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
+    /// `dead` is `None` unless the operator accepts a loss. It never overrides a member's response.
+    pub fn check(&self, responses: &[Handshake], dead: Option<NodeSet>) -> Result<(), TakeoverRejection> {
         let me = self.handshake.node;
         let peers = self.peers();
         if let Some(reason) = &self.metadata.quarantine {
@@ -169,8 +169,8 @@ impl<S: Service> Survivor<S> {
             return Err(TakeoverRejection::NoAddress(id));
         }
         let mut across_fork = NodeSet::EMPTY;
-        let mut on_this_side = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
-        for other in answers {
+        let mut on_this_branch = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
+        for other in responses {
             match other.state {
                 _ if other.ancestry.descends_from(self.handshake.cluster) => {
                     return Err(TakeoverRejection::TakenOver(other.node));
@@ -181,12 +181,13 @@ impl<S: Service> Survivor<S> {
                 _ if other.leader.is_some_and(|leader| leader != me) => {
                     return Err(TakeoverRejection::HasLeader(other.node));
                 }
-                MemberState::Voter if self.shares_log_with(other) => _ = on_this_side.insert(other.node),
+                MemberState::Voter if self.shares_log_with(other) => _ = on_this_branch.insert(other.node),
                 MemberState::Voter => _ = across_fork.insert(other.node),
                 _ => {}
             }
         }
-        if let Some(quorum) = [on_this_side, across_fork].into_iter().find(|side| self.quorums.has_both_quorums(*side))
+        if let Some(quorum) =
+            [on_this_branch, across_fork].into_iter().find(|branch| self.quorums.has_both_quorums(*branch))
         {
             return Err(TakeoverRejection::HasQuorum(quorum));
         }
@@ -217,8 +218,8 @@ impl<S: Service> Survivor<S> {
         let Handshake { node, addresses, mut ancestry, .. } = self.handshake;
         let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
         let roles = former_roles.remove_entry(&node).into_iter().collect();
-        let draft = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
-        let configuration = Configuration::new(draft).expect("valid settings suit a single member");
+        let spec = ConfigurationSpec { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
+        let configuration = Configuration::new(spec).expect("valid settings suit a single member");
         ancestry.ancestors.insert(0, self.disk);
         ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);
         let metadata = Metadata {

@@ -4,7 +4,7 @@ use super::{AlarmKind, Report, SnapshotMeta, Status, Topic};
 use crate::{
     caller::{
         Caller, Credentials,
-        permissions::{ClusterPermission, Denial, Need},
+        permissions::{ClusterPermission, Denial, RequiredAuthorization},
     },
     configuration::{Change, Configuration, membership::Membership},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
@@ -15,16 +15,17 @@ use bytes::Bytes;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// Which nodes may answer a read, and how current its result is.
+/// Which nodes may serve a read, and how current its result is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum ReadMode {
-    /// Only the leader answers. Linearizable.
+    /// Only the leader serves the read. Linearizable.
     #[default]
     Leader,
-    /// A quorum read: any member that serves such reads answers, after the members of a phase 1 quorum have reported
+    /// A quorum read: any member that allows such reads serves it, after the members of a phase 1 quorum have reported
     /// how far their logs extend. Linearizable.
     Participant,
-    /// Any member answers at once from its own state. The result is as of the reported revision, and may be old.
+    /// Any member serves the read at once from its own state. The result is as of the reported revision, and may be
+    /// old.
     Stale,
 }
 
@@ -56,7 +57,7 @@ pub enum Body<P = Bytes> {
     /// Asks for the node's id and its leader.
     Hello,
     /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
-    /// connection, with the name of its program, and sends no other request until it has the answer. The node also
+    /// connection, with the name of its program, and sends no other request until it has the response. The node also
     /// announces later changes of the members on this connection, unless the request's tag is [`ANNOUNCEMENT`].
     Members,
     /// Opens a session.
@@ -65,7 +66,7 @@ pub enum Body<P = Bytes> {
     KeepAlive {
         session: SessionId,
     },
-    /// Ends a session.
+    /// Closes a session.
     Close {
         session: SessionId,
     },
@@ -76,7 +77,7 @@ pub enum Body<P = Bytes> {
         sequence: Sequence,
         /// The client has received, or no longer needs, all replies up to this sequence number.
         acked: Sequence,
-        /// The client's remaining timeout. A node refuses a write that it cannot execute in that time.
+        /// The client's remaining timeout. A node rejects a write that it cannot execute in that time.
         timeout: Nanos,
         payload: P,
     },
@@ -89,9 +90,9 @@ pub enum Body<P = Bytes> {
     Inquire {
         request: RequestKey,
     },
-    /// Watches keys. The member answers with [`ClientResponse::Events`], now and after each change, until the watch
-    /// ends or is refused. The tag identifies the watch in all further messages, and must be unique among the watches
-    /// of this connection.
+    /// Watches keys. The member responds with [`ClientResponse::Events`], now and after each change, until the watch is
+    /// cancelled or rejected. The tag identifies the watch in all further messages, and must be unique among the
+    /// watches of this connection.
     Watch {
         /// The first revision whose events are wanted.
         from: Revision,
@@ -101,12 +102,12 @@ pub enum Body<P = Bytes> {
         /// The keys to watch.
         payload: P,
     },
-    /// Adds bytes to the credit of a watch, and asks for its progress: the member answers with
+    /// Adds bytes to the credit of a watch, and asks for its progress: the member responds with
     /// [`ClientResponse::Events`] even if there are none. With a credit of 0, the request only asks for progress.
     WatchCredit {
         credit: u32,
     },
-    /// Ends a watch. The response is [`ClientResponse::Done`], even if there is no such watch.
+    /// Cancels a watch. The response is [`ClientResponse::Done`], even if there is no such watch.
     Unwatch,
     Admin(Admin),
     /// Authenticates all later requests on this connection. It is valid only as the first request of a connection. The
@@ -114,37 +115,37 @@ pub enum Body<P = Bytes> {
     /// [`Denial::Credentials`].
     Login(Box<Credentials>),
     /// An operator's request for the member `to`, which the client may be unable to reach. The driver passes it on, and
-    /// returns that member's response. The refusal is [`Rejection::NotLeader`] if there is no link to the member, and
+    /// returns that member's response. The rejection is [`Rejection::NotLeader`] if there is no link to the member, and
     /// [`Rejection::Deposed`] if the link breaks before the response.
     Relay {
         to: NodeId,
         request: Box<Admin>,
     },
-    /// Like `Register`, but the member may answer at once with an offered session, which the first write opens.
+    /// Like `Register`, but the member may respond at once with an offered session, which the first write opens.
     RequestOffer,
 }
 
-/// An operator's request. The node answers it without involving the replicated service.
+/// An operator's request. The node handles it without involving the replicated service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Admin {
     /// Asks for the node's status.
     Status,
     /// Asks for the node's status, and for the state of its process, disk and machine.
     Report,
-    /// Asks for the configuration, the members and the learners, with their disks and addresses.
+    /// Asks for the configuration, the members and the learners, with their data directories and addresses.
     Membership,
     /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once the node has heard from
     /// another leader.
     Transfer {
-        /// The new leader. If this is `None`, the leader picks the member that answers fastest.
+        /// The new leader. If this is `None`, the leader picks the member that responds fastest.
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose the change. The membership shows whether the change took effect. A follower that forwards writes forwards
-    /// this request too. After [`Rejection::Deposed`] the outcome is unknown; every other refusal is final.
+    /// to propose the change. The membership shows whether the change took effect. A follower that forwards writes
+    /// forwards this request too. After [`Rejection::Deposed`] the outcome is unknown; every other rejection is final.
     ChangeMembers {
         change: Box<Change>,
-        /// Make the change even if the cluster would then stop when one of the disks that the change adds fails.
+        /// Make the change even if the failure of one of the members that it adds would then stop the cluster.
         force: bool,
     },
     /// Asks for a snapshot whose index is at least `above`, for a backup. A node that has no such snapshot starts to
@@ -152,9 +153,9 @@ pub enum Admin {
     /// client repeats the request until the snapshot exists.
     Snapshot { above: Index },
     /// Asks for a block of the snapshot that `meta` identifies. If the node has replaced that snapshot, or the block is
-    /// damaged, the response is [`ClientResponse::Snapshot`] instead of the block.
+    /// corrupted, the response is [`ClientResponse::Snapshot`] instead of the block.
     SnapshotBlock { meta: SnapshotMeta, number: u64 },
-    /// Asks this node to collect the answers of all members about a topic.
+    /// Asks this node to query all members about a topic, and to collect their replies.
     ClusterQuery(Topic),
 }
 
@@ -162,14 +163,16 @@ impl Body {
     /// The authorization that this request requires. The match has no wildcard arm, so every new request must be
     /// listed.
     #[inline]
-    pub fn need(&self) -> Need {
+    pub fn required_authorization(&self) -> RequiredAuthorization {
         match self {
-            Body::Hello | Body::Members | Body::Login(_) => Need::Nothing,
-            Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
-            Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
-            Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
-            Body::Admin(request) => Need::Permission(request.required_permission()),
-            Body::Relay { request, .. } => Need::Permission(request.required_permission()),
+            Body::Hello | Body::Members | Body::Login(_) => RequiredAuthorization::Nothing,
+            Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => RequiredAuthorization::Nothing,
+            Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => {
+                RequiredAuthorization::OnExecution
+            }
+            Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => RequiredAuthorization::OnExecution,
+            Body::Admin(request) => RequiredAuthorization::Permission(request.required_permission()),
+            Body::Relay { request, .. } => RequiredAuthorization::Permission(request.required_permission()),
         }
     }
 }
@@ -186,12 +189,13 @@ impl Admin {
         }
     }
 
-    /// Snapshots and surveys are not relayed: their responses are large, and any member serves them.
+    /// Whether the request may be sent in a [`Body::Relay`]. Requests for snapshots and cluster-wide queries may not,
+    /// because their responses are large, and any member serves them.
     pub fn can_be_relayed(&self) -> bool {
         !matches!(self, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } | Admin::ClusterQuery(_))
     }
 
-    /// This request for a certain member, whichever member receives it.
+    /// Wraps this request in a [`Body::Relay`], so that the member `to` handles it, whichever member receives it.
     pub fn at(self, to: NodeId) -> Body {
         Body::Relay { to, request: Box::new(self) }
     }
@@ -282,9 +286,9 @@ pub enum ClientResponse<P = Bytes> {
         /// The service's reply.
         payload: P,
     },
-    /// The request was refused. An earlier attempt of a write may still have been executed.
+    /// The request was rejected. An earlier attempt of a write may still have been executed.
     Rejected {
-        /// The refused request.
+        /// The rejected request.
         request: RequestKey,
         rejection: Rejection,
     },
@@ -305,7 +309,7 @@ pub enum ClientResponse<P = Bytes> {
         /// The client address of each member, as far as this node knows. Only drivers interpret these addresses. See
         /// [`is_address`](super::is_address).
         members: BTreeMap<NodeId, String>,
-        /// For this client alone. An announcement has none.
+        /// A session id that only this client may use. An announcement contains no offer.
         offer: Option<Box<SessionOffer>>,
     },
     /// The response to `Report`.
@@ -349,8 +353,8 @@ pub enum ClientResponse<P = Bytes> {
         /// registrations, can be pending.
         is_pending: bool,
     },
-    /// The response to `ClusterQuery`. The node leaves the payload empty. Its driver holds the response back until it has
-    /// collected the members' answers, and puts them into the payload.
+    /// The response to `ClusterQuery`. The node leaves the payload empty. Its driver holds the response back until it
+    /// has collected the members' replies, and puts them into the payload.
     ClusterQuery { tag: u64, payload: P },
 }
 
@@ -374,7 +378,7 @@ impl<P> ClientResponse<P> {
         ) && self.key() == RequestKey::Tag(ANNOUNCEMENT)
     }
 
-    /// The request that this answers.
+    /// The request to which this response belongs.
     pub fn key(&self) -> RequestKey {
         match self {
             ClientResponse::Written { session, sequence, .. } => RequestKey::Write(*session, *sequence),
@@ -436,10 +440,10 @@ impl ClusterInfo {
 /// The tag of a response that a node sends unsolicited. It is meant for all clients on the connection.
 pub const ANNOUNCEMENT: u64 = 0;
 
-/// The reason why a request was refused. "Not queued" means that this attempt was never proposed, so it has no effect.
+/// The reason why a request was rejected. "Not queued" means that this attempt was never proposed, so it has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Rejection {
-    /// Not queued: the node does not lead.
+    /// Not queued: the node is not the leader.
     NotLeader {
         /// The leader, as far as this node knows.
         leader: Option<NodeId>,
@@ -448,7 +452,7 @@ pub enum Rejection {
     NotReady,
     /// Not queued: too many requests are waiting.
     Overloaded {
-        /// A retry sooner than this would probably be refused too. Zero if the node has no estimate.
+        /// A retry sooner than this would probably be rejected too. Zero if the node has no estimate.
         retry_after: Nanos,
     },
     /// Not queued: the service rejects the request. The text says why.
@@ -465,19 +469,25 @@ pub enum Rejection {
         /// The new leader, as far as this node knows.
         leader: Option<NodeId>,
     },
-    /// The session has expired or never existed. Earlier attempts may have been executed. In answer to `WatchCredit`:
-    /// there is no such watch.
+    /// The session has expired or never existed. Earlier attempts may have been executed. In response to a request for
+    /// the progress of a watch, it means that there is no such watch.
     Expired,
     /// The client has already acknowledged the reply to this request.
     Stale,
     /// Not queued: this node does not serve this kind of read.
-    NotServed { mode: ReadMode },
+    NotServed {
+        /// The kind of read that was requested.
+        mode: ReadMode,
+    },
     /// The leadership was not transferred. The text says why.
     NoTransfer(String),
     /// Not queued: the leader's disk accepts no writes, and the other members cannot commit without that disk.
     NoStorage,
     /// Not queued: the service holds more than `limit` bytes, and the request would add more.
-    Full { limit: u64 },
+    Full {
+        /// The quota in bytes.
+        limit: u64,
+    },
     /// The watch has ended, because some of its events are no longer in the history.
     Compacted {
         /// The oldest revision at which a watch can start.
@@ -490,18 +500,26 @@ pub enum Rejection {
     /// This attempt was not executed, because its caller is not authorized.
     Denied(Denial),
     /// Not queued: the user has sent more than `limit` requests a second to this member.
-    RateLimited { limit: u32, retry_after: Nanos },
+    RateLimited {
+        /// The user's limit, in requests per second.
+        limit: u32,
+        /// A retry sooner than this would probably be rejected too.
+        retry_after: Nanos,
+    },
     /// The user has `limit` watches at this member already.
-    TooManyWatches { limit: u32 },
-    /// Not queued: the member's data directory is empty, so it has no node yet. Only a driver sends this.
+    TooManyWatches {
+        /// The maximum number of watches that the user may have open at each member.
+        limit: u32,
+    },
+    /// Not queued: the member's data directory is empty, so the member has not started its replica yet.
     NoData,
 }
 
 impl Rejection {
-    /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
+    /// The rejection for a fixed limit that was reached. The node has no estimate of when to retry.
     pub const OVERLOADED: Rejection = Rejection::Overloaded { retry_after: Nanos::ZERO };
 
-    /// How long the client should back off, if the refusal is due to overload or a rate limit.
+    /// How long the client should back off, if the rejection is due to overload or a rate limit.
     pub fn retry_after(&self) -> Option<Nanos> {
         match *self {
             Rejection::Overloaded { retry_after } | Rejection::RateLimited { retry_after, .. } => Some(retry_after),
@@ -509,8 +527,8 @@ impl Rejection {
         }
     }
 
-    /// Whether the refused attempt was not executed and never will be. Either it was never proposed, or the check of
-    /// rights denied it when its log entry was applied.
+    /// Whether the rejected attempt was not executed and never will be. Either it was never proposed, or the permission
+    /// check denied it when its log entry was applied.
     pub fn rules_out_execution(&self) -> bool {
         !matches!(self, Rejection::Deposed { .. } | Rejection::Expired | Rejection::Stale)
     }
@@ -531,13 +549,13 @@ impl fmt::Display for Rejection {
             Rejection::NotReady => f.write_str("the member is still starting"),
             Rejection::NoData => f.write_str("the member's data directory is empty; `ios doctor` says what to do"),
             Rejection::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
-            Rejection::Invalid(why) => write!(f, "invalid request: {why}"),
+            Rejection::Invalid(reason) => write!(f, "invalid request: {reason}"),
             Rejection::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),
             Rejection::Deposed { .. } => f.write_str("leader stepped down; outcome unknown"),
             Rejection::Expired => f.write_str("the session has expired"),
             Rejection::Stale => f.write_str("this request was answered before"),
-            Rejection::NoTransfer(why) => write!(f, "leadership was not transferred: {why}"),
-            Rejection::NoChange(why) => write!(f, "the configuration was not changed: {why}"),
+            Rejection::NoTransfer(reason) => write!(f, "leadership was not transferred: {reason}"),
+            Rejection::NoChange(reason) => write!(f, "the configuration was not changed: {reason}"),
             Rejection::NotServed { mode } => {
                 write!(
                     f,

@@ -1,7 +1,7 @@
-//! Surveys: on behalf of a client, one member asks all members about facts that only their drivers know.
+//! Cluster-wide queries: on behalf of a client, one member asks all members about facts that only their drivers know.
 //!
 //! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
-//! exchange these messages, and encode the answers.
+//! exchange these messages, and encode the replies.
 
 use super::{Admin, Handshake};
 use crate::{caller::Caller, configuration::membership::Membership, ids::NodeId, time::Time};
@@ -9,29 +9,32 @@ use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
+/// What a cluster-wide query asks about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Topic {
     /// The busiest clients and key prefixes.
     Top,
     /// Connections and watches.
     Clients,
-    /// The status report and the load of each member. Only a member can start this survey. A client that requests it
+    /// The status report and the load of each member. Only a member can start this query. A client that requests it
     /// gets an empty payload.
     Overview,
     /// What has happened to each member, such as elections and restarts.
     Events,
 }
 
+/// A message from one driver to another. Apart from cluster-wide queries, these messages carry everything else that
+/// drivers exchange without involving their nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ClusterQueryMessage {
-    /// Asks for the facts about `topic` that `caller` has the right to see.
+    /// Asks for the facts about `topic` that `caller` has the permission to see.
     Query {
         number: u64,
         topic: Topic,
         caller: Caller,
     },
-    /// `part` is the answering member's encoded facts. It is `None` if that member cannot determine the caller's
-    /// rights.
+    /// The reply to `Query`. `part` has the responding member's encoded facts. It is `None` if that member cannot
+    /// determine the caller's permissions.
     QueryReply {
         number: u64,
         part: Option<Vec<u8>>,
@@ -49,12 +52,14 @@ pub enum ClusterQueryMessage {
     },
     /// Sent in place of `Hello` by a new member that does not know its id yet.
     MembershipRequest,
-    /// The answer to `MembershipRequest`; `None` if the asker's certificate is not for the host of a member or reservation.
+    /// The reply to `MembershipRequest`; `None` if the requester's certificate is not for the host of a member or
+    /// reservation.
     Membership(Option<Box<Membership>>),
     /// The IP addresses on which the sender listens, and at which it reaches its peers.
     Hints(Vec<(NodeId, IpAddr)>),
     Handshake(Box<Handshake>),
-    /// Measures a round trip, behind the batches that wait for the link. The time is on the sender's clock.
+    /// Measures a round trip, including the time spent behind the batches that are queued for the link. The time is on
+    /// the sender's clock.
     Ping(Time),
     Pong(Time),
 }

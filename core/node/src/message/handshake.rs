@@ -1,4 +1,4 @@
-//! What members tell each other before a connection becomes a link. [`crate::lifecycle`] has the rules.
+//! The handshake that members exchange before a connection becomes a link. [`crate::lifecycle`] has the rules.
 
 use crate::{
     configuration::address::Addresses,
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct Handshake {
     pub node: NodeId,
     pub addresses: Addresses,
-    /// `None` until the sender has stored a bootstrap.
+    /// The sender's cluster; `None` until the sender has durably stored the cluster's bootstrap.
     pub cluster: Option<ClusterId>,
     pub ancestry: Ancestry,
     pub state: MemberState,
@@ -24,28 +24,30 @@ pub struct Handshake {
     pub last: Index,
     /// The members whose committed logs differ from that of the sender.
     pub forks: NodeSet,
-    /// The voter that the sender's cluster has at the receiver's address. After a takeover, its disk is zero.
+    /// The voter that the sender's cluster expects at the receiver's address. After a takeover, its [`DataDirectoryId`]
+    /// is zero.
     pub expected: Option<(NodeId, DataDirectoryId, Addresses)>,
 }
 
+/// The lifecycle state of the sender of a [`Handshake`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum MemberState {
     #[default]
     Bootstrapping,
     Voter,
     Learner,
-    /// In quarantine, for another reason than a takeover.
+    /// In quarantine, for a reason other than a takeover.
     Quarantined,
     TakenOver,
     TakingOver,
 }
 
-/// Where a cluster comes from. It is fixed when the cluster begins, and joiners inherit it.
+/// The origin of a cluster. It is fixed when the cluster is created, and members that join later inherit it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Ancestry {
     /// etcd's `--initial-cluster-token`. An unknown token equals every token.
     pub token: Option<String>,
-    /// The clusters that were taken over, newest first, each with the disk that took over.
+    /// The clusters that were taken over, newest first, each with the data directory on which the takeover ran.
     pub ancestors: Vec<(ClusterId, DataDirectoryId)>,
 }
 
@@ -67,7 +69,8 @@ impl Ancestry {
 }
 
 impl Handshake {
-    /// Whether it is short and printable, so that it may be stored and shown.
+    /// Whether the ids are in range, and the texts are short and printable, so that the handshake may be stored and
+    /// shown.
     pub fn is_valid(&self) -> bool {
         self.node.0 < NodeId::LIMIT
             && self.addresses.are_valid()
@@ -90,7 +93,7 @@ impl fmt::Display for Handshake {
     }
 }
 
-/// Why a member stays up, but has no links, does not vote, and serves no data.
+/// The reason why a member is in quarantine: it stays up, but has no links, does not vote, and serves no data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Quarantine {
     #[error("its data directory is an old copy or a clone, so it may have forgotten votes")]
@@ -104,7 +107,8 @@ pub enum Quarantine {
 }
 
 impl Quarantine {
-    /// The mark in the identity of the disk, if no operator can lift this quarantine.
+    /// The special incarnation that records this quarantine in the identity file, if the quarantine is permanent.
+    /// `None` if an operator can lift it.
     pub fn mark(&self) -> Option<Incarnation> {
         match self {
             Self::OldCopy => Some(Incarnation::RETIRED),
@@ -113,17 +117,18 @@ impl Quarantine {
         }
     }
 
+    /// The inverse of [`Quarantine::mark`].
     pub fn of_mark(incarnation: Incarnation) -> Option<Self> {
         [Self::OldCopy, Self::Forked].into_iter().find(|reason| reason.mark() == Some(incarnation))
     }
 }
 
-/// How the cluster of a foreign member is related to this one.
+/// How another cluster is related to this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Relation {
-    /// This cluster has taken it over.
+    /// This cluster has taken over the other cluster.
     Ancestor,
-    /// It has taken over this cluster, or the same cluster as this one.
+    /// The other cluster has taken over this cluster, or both have taken over the same cluster.
     Rival,
     OtherToken,
     Unrelated,

@@ -1,4 +1,5 @@
-//! The evidence that tells a restart of a disk from a copy of it. `replica/identity/copies.rs` has the protocol.
+//! The evidence that distinguishes a restarted data directory from a copy of it. `replica/identity/copies.rs` has the
+//! protocol.
 
 use crate::{
     ids::{DataDirectoryId, Incarnation, Index, NodeId, View},
@@ -7,17 +8,19 @@ use crate::{
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// How many of its starts a disk remembers.
+/// How many of its starts a data directory remembers.
 pub(crate) const STARTS_MAX: usize = 64;
 
-/// One start of a process on a disk. Two copies of the disk count the same incarnations, but draw different tokens.
+/// One start of a process on a data directory. Two copies of the directory count the same incarnations, but generate
+/// different random tokens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Start {
     pub incarnation: Incarnation,
     pub token: u32,
 }
 
-/// The latest start of a disk that a peer has met, and lower bounds of the votes that were durable on it by then.
+/// What a peer remembers about a data directory: the latest start that the peer has seen, and lower bounds of the votes
+/// that were durable in the directory by then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sighting {
     pub node: NodeId,
@@ -27,16 +30,16 @@ pub struct Sighting {
     pub accepted: Index,
 }
 
-/// What a disk knows of its own starts, and of those of its peers.
+/// What a data directory records about its own starts, and about those of its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Lineage {
     /// The tokens of the latest starts, newest first.
     pub tokens: Vec<u32>,
-    /// At most one for each member id.
+    /// What this member has seen of its peers. There is at most one sighting for each member id.
     pub sightings: Vec<Sighting>,
 }
 
-/// The votes that a process found on its disk when it started.
+/// The votes that a process found in its data directory when it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RecoveredVotes {
     pub promised: View,
@@ -44,12 +47,13 @@ pub struct RecoveredVotes {
     pub last: Index,
 }
 
-/// How a process contradicts a sighting of its disk.
+/// How a process contradicts a peer's sighting of its data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Conflict {
-    /// The disk has started again since. This process is an old copy, or an original that a clone has overtaken.
+    /// The data directory has been started again since this process started. So this process runs on an old copy, or on
+    /// an original that a clone has overtaken.
     Superseded,
-    /// The process lacks the start or the votes that were seen.
+    /// The process lacks the start or the votes that the peer has seen.
     OldCopy,
 }
 
@@ -64,15 +68,15 @@ impl Lineage {
     }
 
     pub(crate) fn sighting(&self, node: NodeId, disk: DataDirectoryId) -> Option<&Sighting> {
-        self.sightings.iter().find(|seen| (seen.node, seen.disk) == (node, disk))
+        self.sightings.iter().find(|sighting| (sighting.node, sighting.disk) == (node, disk))
     }
 
-    /// Merges `new` into the sighting of its disk. Returns whether that has changed. If the list is full, a disk for
-    /// which `votes` is false makes room.
-    pub(crate) fn record_sighting(&mut self, mut new: Sighting, votes: impl Fn(&Sighting) -> bool) -> bool {
-        let Some(old) = self.sightings.iter_mut().find(|seen| seen.node == new.node) else {
+    /// Merges `new` into the stored sighting of its member, and returns whether the stored sighting has changed. If the
+    /// list is full, the sightings for which `is_voter` is false are dropped first.
+    pub(crate) fn record_sighting(&mut self, mut new: Sighting, is_voter: impl Fn(&Sighting) -> bool) -> bool {
+        let Some(old) = self.sightings.iter_mut().find(|sighting| sighting.node == new.node) else {
             if self.sightings.len() >= MEMBERS_MAX {
-                self.sightings.retain(votes);
+                self.sightings.retain(is_voter);
             }
             self.sightings.push(new);
             return true;
@@ -84,23 +88,26 @@ impl Lineage {
         core::mem::replace(old, new) != new
     }
 
-    /// Judges the process with this lineage. A start that is too old for the list proves nothing.
+    /// Checks whether the process with this lineage, `incarnation` and `votes` contradicts a peer's `sighting`. The
+    /// token of a start that is too old for `tokens` cannot be compared, so it proves nothing.
     pub(crate) fn conflict(
         &self,
         incarnation: Incarnation,
         votes: RecoveredVotes,
-        seen: &Sighting,
+        sighting: &Sighting,
     ) -> Option<Conflict> {
-        let Some(age) = incarnation.0.checked_sub(seen.start.incarnation.0) else { return Some(Conflict::Superseded) };
+        let Some(age) = incarnation.0.checked_sub(sighting.start.incarnation.0) else {
+            return Some(Conflict::Superseded);
+        };
         let token = usize::try_from(age).ok().and_then(|age| self.tokens.get(age));
-        let lacks_start = token.is_some_and(|token| *token != seen.start.token);
-        let lacks_votes = votes.promised < seen.promised || votes.last < seen.accepted;
+        let lacks_start = token.is_some_and(|token| *token != sighting.start.token);
+        let lacks_votes = votes.promised < sighting.promised || votes.last < sighting.accepted;
         (lacks_start || age > 0 && lacks_votes).then_some(Conflict::OldCopy)
     }
 }
 
 impl RecoveredVotes {
-    /// Those of a new disk.
+    /// The votes of a new data directory.
     pub const NONE: Self = Self { promised: View::ZERO, last: Index::ZERO };
 }
 
@@ -128,9 +135,9 @@ mod tests {
             let start = Start { incarnation: Incarnation(incarnation), token };
             let promised = View { round, node };
             let accepted = Index(accepted);
-            let seen = Sighting { node, disk: DataDirectoryId(1), start, promised, accepted };
+            let sighting = Sighting { node, disk: DataDirectoryId(1), start, promised, accepted };
             let votes = RecoveredVotes { promised: View { round: 5, node }, last: Index(last) };
-            assert_eq!(lineage.conflict(Incarnation(100), votes, &seen), expected, "{seen:?}");
+            assert_eq!(lineage.conflict(Incarnation(100), votes, &sighting), expected, "{sighting:?}");
         }
     }
 }

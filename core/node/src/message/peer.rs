@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 /// A message from one member to another. `P` is the type that represents a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PeerMessage<P = Batch> {
-    /// The first message on every link, repeated until answered: the sender's id, disk and incarnation.
+    /// The first message on every link, repeated until the receiver responds: the sender's id, data directory and
+    /// incarnation.
     Hello(Box<Hello>),
-    /// The sender refuses a link to the node with this disk and incarnation.
+    /// The sender rejects a link to the node with this data directory and incarnation.
     Refused { nonce: DataDirectoryId, incarnation: Incarnation, why: LinkRejection },
     /// Pre-vote: asks whether the receiver would promise `view`. Changes no state.
     PreVote {
@@ -29,13 +30,13 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         commit_index: Index,
     },
-    /// The answer to `PreVote`.
+    /// The reply to `PreVote`.
     PreVoteReply {
         /// From the request.
         view: View,
         /// Whether the sender of this reply also believes that the leader has failed.
         missing_leader: bool,
-        /// Whether the sender can lead, and has committed much that the receiver lacks.
+        /// Whether the sender can lead, and has committed many entries that the receiver lacks.
         is_far_ahead: bool,
         /// The highest view that the sender has promised.
         promised: View,
@@ -48,11 +49,11 @@ pub enum PeerMessage<P = Batch> {
         from: Index,
         prefix: Prefix,
     },
-    /// One chunk of the answer to `Prepare`: everything that the sender holds in `from..to`.
+    /// One chunk of the reply to `Prepare`: everything that the sender holds in `from..to`.
     Promise(Box<Promise<P>>),
-    /// Refuses a message of an old view.
+    /// Rejects a message of an old view.
     Reject {
-        /// The refused view.
+        /// The rejected view.
         view: View,
         /// The highest view that the sender has promised.
         promised: View,
@@ -110,12 +111,12 @@ pub enum PeerMessage<P = Batch> {
         from: Index,
         /// The last missing index.
         to: Index,
-        /// The answer may have this many times the entries and bytes that the [`Limits`](crate::Limits) name.
-        /// Zero asks for a snapshot instead.
+        /// The reply may have this many times the entries and bytes that the [`Limits`](crate::Limits) allow for one
+        /// chunk. Zero asks for a snapshot instead.
         chunks: u8,
         prefix: Prefix,
     },
-    /// The answer to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.
+    /// The reply to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.
     Entries {
         /// From the request.
         nonce: (Incarnation, u64),
@@ -137,11 +138,11 @@ pub enum PeerMessage<P = Batch> {
     Forward {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
-        /// The commands. The batch's stamp is unused.
+        /// The commands. The batch's timestamp is unused.
         batch: P,
         forward_options: Box<ForwardOptions>,
     },
-    /// The answer to `Forward`, for some of its commands.
+    /// The reply to `Forward`, for some of its commands.
     Forwarded {
         /// From the request.
         nonce: (Incarnation, u64),
@@ -153,7 +154,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         prefix: Prefix,
     },
-    /// The answer to `HighWaterAsk`.
+    /// The reply to `HighWaterAsk`.
     HighWater {
         /// From the request.
         nonce: (Incarnation, u64),
@@ -202,7 +203,7 @@ pub enum PeerMessage<P = Batch> {
         promised: View,
         prefix: Prefix,
     },
-    /// The answer to `ReadIndexAsk`.
+    /// The reply to `ReadIndexAsk`.
     ReadIndex {
         /// From the request.
         nonce: (Incarnation, u64),
@@ -213,7 +214,7 @@ pub enum PeerMessage<P = Batch> {
         time: Time,
         prefix: Prefix,
     },
-    /// Reports the sender's start-up settings. Sent once on each link.
+    /// Reports the sender's startup options. Sent once on each link.
     Launched(Box<StartupOptions>),
     /// The sender's [`PeerStatus`], sent periodically on links where the sender or the receiver has no vote. A member
     /// that cannot lead also sends it in place of a pre-vote.
@@ -221,7 +222,7 @@ pub enum PeerMessage<P = Batch> {
     /// Like `Accept`, but with only the batch's digest, for a receiver that may have the batch already. This message
     /// never overtakes an earlier message that carries the batch.
     AcceptDigest(Box<AcceptDigest>),
-    /// The answer to `AcceptDigest` from a member that lacks the batch.
+    /// The reply to `AcceptDigest` from a member that lacks the batch.
     Missing {
         view: View,
         index: Index,
@@ -231,7 +232,7 @@ pub enum PeerMessage<P = Batch> {
     /// A candidate asks for batches that were omitted from promises. If `wanted` is empty, the message only shows
     /// that the candidate is alive.
     BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
-    /// The answer to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. The batches may be
+    /// The reply to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. The batches may be
     /// uncommitted.
     Batches { batches: Vec<(Index, P)> },
     /// Asks for a `ProbeAck`.
@@ -240,11 +241,11 @@ pub enum PeerMessage<P = Batch> {
     ProbeAck(Probe),
     /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
-    /// The only answer to a `ForwardChange`.
+    /// The only reply to a `ForwardChange`.
     ChangeReply {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// Why the leader refused the change; a refusal is final for this request. `None` if the leader is about to
+        /// Why the leader rejected the change; a rejection is final for this request. `None` if the leader is about to
         /// propose the change.
         rejection: Option<Box<str>>,
     },
@@ -252,11 +253,12 @@ pub enum PeerMessage<P = Batch> {
     ClusterQuery(Box<super::ClusterQueryMessage>),
     /// The sender's durable votes, for the receiver to remember.
     Progress(Box<Sighting>),
-    /// Asks whether the receiver still runs, because this other start of its disk has connected.
+    /// Asks whether the receiver is still running, because another process with the same data directory id has
+    /// connected. The field is the start of that other process.
     Challenge(Start),
     /// Echoes a `Challenge`.
     ChallengeAck(Start),
-    /// The sender's log has this hash at an index for which the receiver has reported another.
+    /// Reports a fork: the sender's log has this hash at an index for which the receiver has reported a different hash.
     Forked(Prefix),
     /// One message of a comparison of two members' clocks.
     Clock(Box<ClockReading>),
@@ -265,7 +267,7 @@ pub enum PeerMessage<P = Batch> {
     /// Echoes a `Ping` at once.
     Pong {
         ping: Ping,
-        /// The longest recent time in which the sender's process did not run.
+        /// The longest recent period in which the sender's process did not run.
         pause: Nanos,
         /// The sender's longest recent sync; `None` if its disk has failed.
         sync: Option<Nanos>,
@@ -284,16 +286,16 @@ pub struct Ping {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockReading {
     pub unix_ns: u64,
-    /// How long the sender has seen its clock run without a step.
+    /// How long the sender has seen its wall clock run without a jump.
     pub steady_for: Nanos,
-    /// The sender's monotonic time, if it wants an answer.
+    /// The sender's monotonic time, if it wants a reply.
     pub sent: Option<Time>,
-    /// `sent` of the message that this one answers.
+    /// In a reply, the `sent` value of the request.
     pub echo: Option<Time>,
 }
 
-/// The committed batches up to `index`, by their running hash. In a message, it is the sender's whole committed log.
-/// The default is the empty prefix, which every log has.
+/// Identifies the committed batches up to `index` by their [log hash](Digest::chain). In a message, the prefix is the
+/// sender's whole committed log. The default is the empty prefix, which every log has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Prefix {
     pub index: Index,
@@ -343,28 +345,28 @@ pub struct ForwardOptions {
     pub timeouts: Vec<u32>,
 }
 
-/// The progress of the sender's disk in the log, and whether that disk is waiting to become a voter. A vote belongs to
-/// a disk (a data directory), not just to a member id.
+/// How far the sender's log has progressed, and whether the sender is waiting to become a voter. A vote belongs to a
+/// data directory, not just to a member id.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub disk: DataDirectoryId,
-    /// The epoch that the disk has entered.
+    /// The epoch that the sender has entered.
     pub epoch: Epoch,
-    /// The disk holds everything up to here.
+    /// The sender holds all entries up to this index.
     pub commit_index: Index,
     pub request: VoteRequest,
     /// The sender's own addresses, from its options.
     pub addresses: Addresses,
 }
 
-/// Whether a disk waits to become a voter.
+/// Whether a data directory waits to become a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VoteRequest {
-    /// The disk has a vote, or was removed.
+    /// The data directory has a vote, or was removed from the cluster.
     None,
-    /// It waits for an operator or a reservation.
+    /// The data directory waits until an operator or a reservation promotes it.
     Waiting,
-    /// It asks for the vote of the disk with its id, which has been silent long enough.
+    /// The data directory asks to replace the voter with the same member id, which has been silent for long enough.
     Replace,
 }
 
@@ -389,12 +391,12 @@ pub enum ForwardOutcome {
         /// Number of consecutive commands.
         count: u32,
     },
-    /// The leader refused some of the commands, and will not report an index for them. The refusal is no guarantee
+    /// The leader rejected some of the commands, and will not report an index for them. The rejection is no guarantee
     /// that they will not be executed.
     Rejected { first: u32, count: u32 },
-    /// Some of the commands were refused because of overload, and will never be executed.
+    /// Some of the commands were rejected because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Nanos },
-    /// A large `Forward` has arrived, so the follower's send window has room again.
+    /// A large `Forward` has arrived, so it no longer counts against the follower's send window.
     Received,
     /// The service has not [admitted](crate::service::Service::admit) some of the commands. They are never executed.
     Invalid { first: u32, count: u32, why: Box<str> },
@@ -431,12 +433,13 @@ impl PeerMessage {
         }
     }
 
-    /// Whether the message travels in the bulk lane of a [link](crate::wire::Outbox). That lane is for messages that
+    /// Whether the message travels in the bulk queue of a [link](crate::wire::Outbox). That queue is for messages that
     /// may be large, or that must not overtake a large message.
     pub fn is_bulk(&self, sender: NodeId) -> bool {
         match self {
-            // If it overtook its `Accept`, the follower would fetch a second copy of the batch. But the leader's window
-            // waits for a delegate's `Chosen`, which must not queue behind forwarded writes.
+            // If the leader's `Chosen` overtook its `Accept`, the follower would fetch a second copy of the batch. A
+            // delegate's `Chosen` is not bulk, because the leader's window waits for it, so it must not queue behind
+            // forwarded writes.
             PeerMessage::Chosen { view, .. } => view.node == sender,
             PeerMessage::Forward { forward_options, .. } => !forward_options.is_urgent,
             PeerMessage::Accept { .. }
@@ -479,7 +482,7 @@ impl<P> PeerMessage<P> {
         )
     }
 
-    /// Leaves the empty prefix in the message.
+    /// Takes the prefix out of the message, if it has one, and leaves the empty prefix in its place.
     #[inline]
     pub fn take_prefix(&mut self) -> Option<Prefix> {
         match self {
@@ -556,25 +559,26 @@ pub struct Hello {
     /// The lowest and the highest [feature_level] that the sender supports.
     pub levels: (u32, u32),
     pub node: NodeId,
-    /// The nonce of the sender's disk.
+    /// The id of the sender's data directory.
     pub nonce: DataDirectoryId,
     pub incarnation: Incarnation,
-    /// The cluster id, and the disk nonces of the initial members in member order. `None` until the sender has stored
-    /// them durably.
+    /// The cluster id, and the ids of the initial members' data directories in member order. `None` until the sender
+    /// has stored them durably.
     pub bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// Whether the sender knows that the bootstrap is durable at every initial member.
     pub complete: bool,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
-    /// Whether the sender asks for an answer, because it is still waiting for the receiver's `Hello`.
+    /// Whether the sender asks for a reply, because it is still waiting for the receiver's `Hello`.
     pub answer: bool,
     pub capacity: Option<Capacity>,
     pub lineage: Lineage,
     pub recovered: RecoveredVotes,
-    /// Whether this run makes its start and its votes durable.
+    /// Whether the sender's process syncs its disk, so that its start and its votes are durable.
     pub has_syncs: bool,
     pub prefix: Prefix,
-    /// The addresses of a sender that has a [name](Addresses::name). etcd's flags tell its peers only its peer URLs.
+    /// The addresses of a sender that has a [name](Addresses::name). They are sent because etcd's flags tell the other
+    /// members only the sender's peer URLs.
     pub addresses: Option<Box<Addresses>>,
     pub program: Option<BinaryInfo>,
 }
@@ -585,10 +589,10 @@ impl Hello {
     }
 }
 
-/// The reason why a link was refused.
+/// The reason why a link was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LinkRejection {
-    /// The binary does not support the level of the cluster.
+    /// The binary does not support the feature level of the cluster.
     Version,
     /// The members have different first configurations, or were restored from different backups.
     Genesis,
@@ -596,18 +600,20 @@ pub enum LinkRejection {
     Cluster,
     /// No member has this id.
     NotAMember,
-    /// The id is known to belong to another disk: the directory was emptied or replaced.
+    /// The id is known to belong to another data directory: the directory was emptied or replaced.
     Disk,
-    /// A later incarnation of the same disk is known: the node runs on an old copy, or a clone has taken its place.
+    /// A later incarnation of the same data directory is known: the node runs on an old copy, or a clone has taken its
+    /// place.
     Incarnation,
-    /// The id is taken: a voter with the same id but another disk is connected. The field is the epoch of the refusing
-    /// member.
+    /// The id is taken: a voter with the same id but another data directory is connected. The field is the epoch of the
+    /// rejecting member.
     Taken(Epoch),
-    /// The disk lacks a start or a vote that the refusing member has seen.
+    /// The data directory lacks a start or a vote that the rejecting member has seen.
     OldCopy,
-    /// Another process of the same disk was connected first and answers, and its incarnation is not higher.
+    /// Another process with the same data directory id was connected first and still responds, and the incarnation of
+    /// the rejected process is not higher.
     Clone,
-    /// The cluster's service has this version, which the program lacks.
+    /// The cluster's service has this version, which the rejected member's binary does not support.
     Outdated(u32),
 }
 

@@ -28,7 +28,7 @@ pub enum ReportedRole {
     Recovering,
     Leader,
     Stopping,
-    /// [`Report::quarantine`] says why the node does nothing.
+    /// The node is in quarantine. [`Report::quarantine`] has the reason.
     Quarantined,
 }
 
@@ -85,7 +85,8 @@ pub struct Status {
     pub last: Index,
     /// Number of requests that have changed the service's state.
     pub revision: Revision,
-    /// Hash of the state after the entry at index `applied` was executed. Zero for a user without the right to monitor.
+    /// Hash of the state after the entry at index `applied` was executed. Zero for a user without the permission to
+    /// monitor.
     pub state_hash: u64,
     /// Number of open sessions.
     pub sessions: u64,
@@ -121,14 +122,15 @@ pub struct Report {
     /// Number of committed entries that are not executed yet; `None` while the node waits for a snapshot or repairs its
     /// log.
     pub lag: Option<u64>,
-    /// For how long the node has lagged by more than [`Status::timeout`], after which it refuses a linearizable read.
+    /// For how long the node has lagged by more than [`Status::timeout`]. With such a lag, it rejects linearizable
+    /// reads.
     pub behind_for: Nanos,
     /// Whether the node has a leader, but has not caught up with it since it started or was cut off.
     pub is_catching_up: bool,
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub member_startup_options: BTreeMap<NodeId, StartupOptions>,
-    /// The quota in bytes of each voter that counts. The lowest is the quota of the cluster.
+    /// The quota in bytes of each voter whose quota limits the cluster. The lowest is the quota of the cluster.
     pub quotas: BTreeMap<NodeId, u64>,
     /// Whether this voter is too small for the state, and is left out of the quota.
     pub is_left_out: bool,
@@ -138,21 +140,22 @@ pub struct Report {
     pub quarantine: Option<Quarantine>,
     /// The members whose committed logs differed from this one when they last connected.
     pub forks: Vec<NodeId>,
-    /// A member that currently refuses this one.
+    /// A member that currently rejects links from this one, and its reason.
     pub rejection: Option<(NodeId, LinkRejection)>,
-    /// The members of other clusters that the driver has met in the last minute.
+    /// The members of other clusters that the driver has had a handshake with in the last minute.
     pub foreign_members: Vec<(Relation, Handshake)>,
     /// The configuration in force.
     pub draft: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
     pub zones: BTreeMap<NodeId, String>,
-    /// The members that this one cannot count on: it has no link to them, or it leads and they are silent or far
+    /// The members that this one cannot rely on: it has no link to them, or it is the leader and they are silent or far
     /// behind.
     pub lagging: Vec<NodeId>,
-    /// This setting and the next are the member's own.
+    /// The heartbeat interval. Like `election_timeout`, it is a local setting of this member.
     pub heartbeat: Nanos,
     pub election_timeout: Nanos,
-    /// For an embedded member: the newest version that its program knows, and the version of the cluster.
+    /// For an embedded member: the newest version of the service that its binary supports, and the version of the
+    /// cluster.
     pub program: Option<(u32, u32)>,
     /// Filled in by the driver.
     pub host: Host,
@@ -166,16 +169,17 @@ tagged!(Report {
 });
 
 impl Report {
+    /// The configuration in force, with the zones of its members. `None` if the report has no valid configuration.
     pub fn layout(&self) -> Option<Layout> {
         let zones = self.zones.clone().into_iter().filter(|(_, zone)| crate::check_zone(zone).is_ok());
         Some(Layout::new(Configuration::new(self.draft.clone()?).ok()?, zones))
     }
 
-    /// `None` unless `node` is a member.
+    /// The role and the zone of `node`; `None` unless it is a member.
     pub fn placement(&self, node: NodeId) -> Option<Placement> {
-        let draft = self.draft.as_ref().filter(|draft| draft.members.contains(&node))?;
+        let spec = self.draft.as_ref().filter(|spec| spec.members.contains(&node))?;
         let zone = self.zones.get(&node).filter(|zone| crate::check_zone(zone).is_ok());
-        Some(Placement { role: draft.role(node), zone: zone.cloned().unwrap_or_default() })
+        Some(Placement { role: spec.role(node), zone: zone.cloned().unwrap_or_default() })
     }
 }
 
@@ -186,9 +190,9 @@ pub struct ScrubStatus {
     pub passes: u64,
     /// The time since the last complete pass, or since the start. `None` if the scrubber is off.
     pub age: Option<Nanos>,
-    /// The number of files that were found damaged or missing.
+    /// The number of files that were found corrupted or missing.
     pub found: u64,
-    /// The name of such a file that is not replaced yet.
+    /// The name of a corrupted or missing file that has not been replaced yet.
     pub unrepaired: Option<String>,
 }
 
@@ -236,6 +240,7 @@ pub struct Alarm {
     pub kind: AlarmKind,
 }
 
+/// The kind of an [`Alarm`], which determines the requests that it forbids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum AlarmKind {
     /// Forbids puts and new leases.
@@ -323,7 +328,7 @@ pub struct Host {
     pub sync_p99: Nanos,
     /// The median of the last few group commits.
     pub sync_median: Nanos,
-    /// The median of the last five seconds, for each peer that answers.
+    /// The median round-trip time over the last five seconds, for each peer that responds.
     pub round_trips: BTreeMap<NodeId, Nanos>,
     /// Used and total bytes of the file system that holds the data directory.
     pub disk: Utilization,
@@ -339,9 +344,9 @@ pub struct Host {
     pub loopback: Option<String>,
     /// How long writes have been pending while the applied index has not advanced.
     pub commit_wait: Nanos,
-    /// Bytes of incomplete requests and unsent answers, in all protocols.
+    /// Bytes of incomplete requests and unsent responses, in all protocols.
     pub client_memory: Utilization,
-    /// The refusals of the last minute.
+    /// The rejections of the last minute.
     pub rejections: Rejections,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
@@ -360,7 +365,7 @@ tagged!(Host {
     19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role, 50 listeners,
 });
 
-/// A socket at which a member listens, and what it demands of those who connect.
+/// A socket at which a member listens, and what it requires of incoming connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ListenerReport {
     /// `host:port`, or the path of a Unix socket.
@@ -382,10 +387,10 @@ pub enum ListenerKind {
     Monitoring,
 }
 
-/// How many times a member has refused clients because it had reached one of its limits.
+/// How many times a member has rejected clients because it had reached one of its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rejections {
-    /// Requests refused as overloaded.
+    /// Requests that were rejected because of overload.
     pub requests: u64,
     /// Connections that were not served, because there were too many.
     pub connections: u64,
@@ -409,13 +414,15 @@ pub struct Certificate {
     /// A defect of the loaded certificate files that may make some clients fail. Problems with the dates or the key
     /// usage are reported in the other fields instead.
     pub defect: Option<String>,
-    /// Whether clients and peers have a common authority; `None` unless both need certificates.
+    /// Whether the same certificate authority is trusted for clients and for peers; `None` unless both need
+    /// certificates.
     pub shares_authority: Option<bool>,
-    /// The authorities in use, the revocation lists and the recent clients: the most urgent few of each.
+    /// The validity of the authorities in use, of the revocation lists, and of the certificates of recent clients. Only
+    /// the most urgent few of each kind are listed.
     pub others: Vec<Expiry>,
-    /// Whether clients get a certificate that the member has made itself.
+    /// Whether the certificate that clients see was generated by the member itself.
     pub is_generated: bool,
-    /// Whether TLS between members has no authority.
+    /// Whether TLS between members has no certificate authority, so that peers are not authenticated.
     pub has_anonymous_peers: bool,
 }
 
@@ -451,12 +458,12 @@ impl Expiry {
         self.not_after.saturating_sub(self.not_before)
     }
 
-    /// Warnings begin 30 days before the end, but only in the last fifth of the lifetime.
+    /// The time after which to warn about the expiry: 30 days before it, but only in the last fifth of the lifetime.
     pub fn warn_after(&self) -> u64 {
         self.not_after - (self.lifetime() / 5).min(30 * 24 * 3600)
     }
 
-    /// Words such as "expires within 3 days", if the dates need attention.
+    /// A text such as "expires within 3 days", if the dates need attention.
     pub fn warning(&self, now: u64) -> Option<String> {
         Some(match self.not_after.checked_sub(now).map(|left| left.div_ceil(3600).max(1)) {
             None => "has expired".into(),
@@ -470,13 +477,13 @@ impl Expiry {
 
 impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.holder {
+        let description = match self.holder {
             Holder::Authority => "the certificate of the authority",
             Holder::RevocationList => "the revocation list of",
             Holder::Member => "the certificate of the member",
             Holder::Client => "the certificate of the user",
         };
-        write!(f, "{what} {}", self.name)
+        write!(f, "{description} {}", self.name)
     }
 }
 
@@ -508,9 +515,9 @@ impl fmt::Display for Storage {
             Storage::Writable => f.write_str("writable"),
             Storage::Full => f.write_str("no space left"),
             Storage::ReadOnly => f.write_str("the file system is read-only"),
-            Storage::Shortage(what) => write!(f, "the system refuses: {what}"),
+            Storage::Shortage(message) => write!(f, "the system refuses: {message}"),
             Storage::Silent => f.write_str("the file system does not answer"),
-            Storage::Gone(what) => f.write_str(what),
+            Storage::Gone(message) => f.write_str(message),
             Storage::Denied(file) => write!(f, "no permission to write {file}"),
         }
     }

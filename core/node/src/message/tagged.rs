@@ -1,4 +1,4 @@
-//! Encodes a struct as a list of numbered fields, so that programs of different versions can read each other's values.
+//! Encodes a struct as a list of numbered fields, so that binaries of different versions can read each other's values.
 //!
 //! ```text
 //! number of fields, then for each:  tag  length  value in postcard
@@ -42,7 +42,7 @@ pub(super) fn encode(tag: u32, field: &impl Serialize) -> (u32, Vec<u8>) {
     (tag, postcard::to_allocvec(field).expect("plain values encode"))
 }
 
-/// Returns false unless `bytes` are exactly one value.
+/// Decodes `bytes` into `field`. Returns false unless `bytes` are exactly one value.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], field: &mut T) -> bool {
     let Ok((value, [])) = postcard::take_from_bytes(bytes) else { return false };
     *field = value;

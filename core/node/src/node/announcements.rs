@@ -1,11 +1,10 @@
 //! Notifies connected clients when the members or their addresses change.
 //!
-//! A client asks for the addresses when it connects. While it stays connected to one member, all other members may
-//! move or be replaced. Without these *announcements*, the client would know no valid address when its own member
-//! fails.
+//! A client requests the addresses when it connects. While it stays connected to one member, all other members may move
+//! or be replaced. Without these *announcements*, the client would know no valid address when its own member fails.
 //!
 //! A *referral* is the announcement of the leader to a client whose requests this member forwards. It is only a hint:
-//! the member goes on forwarding, because the client may have no way to the leader.
+//! the member keeps forwarding, because the client may be unable to reach the leader.
 
 use super::Node;
 use crate::{
@@ -44,8 +43,8 @@ pub(super) struct Announcements {
 }
 
 impl<S: Service> Node<S> {
-    /// Answers a request for the members, and subscribes the connection to changes. Announcements carry the reserved
-    /// tag [`ANNOUNCEMENT`]. A request that itself uses this tag is answered once and does not subscribe.
+    /// Responds to a request for the members, and subscribes the connection to changes. Announcements carry the
+    /// reserved tag [`ANNOUNCEMENT`]. A request that itself uses this tag gets one response and does not subscribe.
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
         if tag == ANNOUNCEMENT {
             return self.members_response(tag, None);
@@ -55,9 +54,9 @@ impl<S: Service> Node<S> {
         self.members_response(tag, offer.map(Box::new))
     }
 
-    /// An id that no other client gets: see `core/node/src/service/session/offers.rs`.
+    /// Offers a session id that no other client gets: see `core/node/src/service/session/offers.rs`.
     pub(super) fn offer_session(&mut self) -> Option<SessionOffer> {
-        // The incarnation of a node that participates is durable.
+        // The id includes the incarnation, which is durable once the node participates.
         let votes_at_index =
             self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();
         if !votes_at_index || self.origin().is_waiting() || self.replica.member.paxos().has_lost_state() {
@@ -102,7 +101,13 @@ impl<S: Service> Node<S> {
             self.replica.member.cluster().map(|id| ClusterInfo::new(id, self.replica.member.paxos().configuration()));
         let mut members = BTreeMap::new();
         if self.config.options.is_successor && self.configuration().members().len() == 1 {
-            members.extend(self.config.options.addresses.iter().filter_map(|(id, it)| Some((*id, it.client.clone()?))));
+            members.extend(
+                self.config
+                    .options
+                    .addresses
+                    .iter()
+                    .filter_map(|(id, addresses)| Some((*id, addresses.client.clone()?))),
+            );
         }
         members.extend(self.client_addresses());
         let cluster = cluster.filter(|_| self.quarantine().is_none());

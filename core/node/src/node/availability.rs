@@ -101,8 +101,8 @@ impl Availability {
         }
     }
 
-    /// Records how far the sender's log is committed, if `message` tells. The sender need not be verified yet, because
-    /// the report is only used once the sender is this member's leader.
+    /// Records how far the sender's log is committed, if `message` says so. The sender need not be verified yet,
+    /// because the report is only used once the sender is this member's leader.
     #[inline]
     pub fn observe(&mut self, from: NodeId, message: &PeerMessage) {
         let prefix = match message {

@@ -6,7 +6,7 @@
 //! lease ids and session ids begin.
 //!
 //! # Why it is safe
-//! - *One backup.* A restored member refuses every peer that was not restored from the same backup: see
+//! - *One backup.* A restored member rejects every peer that was not restored from the same backup: see
 //!   [`crate::journal::RestoreFormatter`]. A cluster bootstraps only once all of its initial members have connected. So
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start entry.* The formatted state depends on no clock. Wall-clock time enters only through the log, so all
@@ -18,8 +18,8 @@
 //! - *No revision or id is issued twice.* A restored cluster starts counting at the Unix time in microseconds, and on
 //!   average issues fewer than one number per microsecond. So a later restore starts above all numbers issued so far.
 //!   This relies on the clock of the first leader.
-//! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
-//!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
+//! - *No old client state remains.* Old sessions are closed, and old leases have new ids. Watches and reads of old
+//!   revisions are rejected as compacted, because the changes after the backup are unknown.
 
 use crate::{
     configuration::Configuration,
@@ -37,7 +37,7 @@ use crate::{
 pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_number, first_number};
 
 /// Formats a data directory with the state of a backup. Yields the disk operations in order; each must be durable
-/// before the next. The last one writes the disk's [`Identity`].
+/// before the next. The last one writes the directory's [`Identity`].
 #[derive(Clone, Debug)]
 pub struct Restoration<S> {
     machine: Machine<S>,
@@ -49,8 +49,8 @@ pub struct Restoration<S> {
 
 impl<S: Service> Restoration<S> {
     /// `state` is the state in the backup. `leases` says whether the backup's leases are kept, and must be the same for
-    /// all members. `random` must be a random number: it distinguishes this disk from the others that are restored from
-    /// the same backup.
+    /// all members. `random` must be a random number: it distinguishes this data directory from the others that are
+    /// restored from the same backup.
     ///
     /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(
@@ -74,12 +74,12 @@ impl<S: Service> Restoration<S> {
         Some(Self { machine, snapshotter, first_action: Some(first_action), formatter: Some(formatter) })
     }
 
-    /// The state that the disk will have.
+    /// The state that the data directory will have.
     pub fn state(&self) -> &Machine<S> {
         &self.machine
     }
 
-    /// The identity that the disk will have. `None` after the last operation.
+    /// The identity that the data directory will have. `None` after the last operation.
     pub fn identity(&self) -> Option<&Identity> {
         self.formatter.as_ref().map(RestoreFormatter::identity)
     }

@@ -1,12 +1,12 @@
 //! Decides whether a node's local state is fresh enough to authorize reads, and measures its lag.
 //!
-//! Stale reads, watches and backups need no leader, so they are authorized with the member's local copy of the access
-//! rights. That copy may be outdated in two cases:
-//! - A member with a new disk replays the log from the start, where authentication is still off. So the member serves
-//!   no data until it has caught up.
-//! - A partitioned member misses password changes and revocations, so it trusts its copy of the rights only for a
-//!   bounded time. Operators (callers with the right to monitor) are exempt from that bound, so that they can diagnose
-//!   the member.
+//! Stale reads, watches and backups need no leader, so they are authorized with the member's local copy of the
+//! permissions. That copy may be outdated in two cases:
+//! - A member with a new data directory replays the log from the start, where authentication is still off. So the
+//!   member serves no data until it has caught up.
+//! - A partitioned member misses password changes and revocations, so it trusts its copy of the permissions only for a
+//!   bounded time. Operators (callers with the permission to monitor) are exempt from that bound, so that they can
+//!   diagnose the member.
 
 use super::{Node, availability::Progress};
 use crate::{
@@ -111,7 +111,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether `caller` must use another member, because this member may have missed a revocation of the caller's
-    /// rights.
+    /// permissions.
     #[inline]
     pub(super) fn has_outdated_permissions(&self, caller: CallerRef<'_>) -> bool {
         let service = self.machine.service();

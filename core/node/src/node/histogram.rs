@@ -58,7 +58,7 @@ impl Histogram {
     }
 }
 
-/// Latencies of client requests, from their arrival at the node to the answer. Refused requests are not counted.
+/// Latencies of client requests, from their arrival at the node to the response. Rejected requests are not counted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Latencies {
     pub writes: Histogram,
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn duration_counts_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::default();
-        let durations = [Nanos::ZERO, Nanos::micros(100), Nanos::nanos(100_001), Nanos::secs(9)];
+        let durations = [Nanos::ZERO, Nanos::micros(100), Nanos(100_001), Nanos::secs(9)];
         durations.into_iter().for_each(|duration| histogram.record(duration));
         let counts: alloc::vec::Vec<u64> = histogram.buckets().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[14]), (2, 1, 0));

@@ -1,4 +1,4 @@
-//! The snapshot of a clean stop, after which the next program has nothing to [replay](super::replay).
+//! The snapshot that a node takes at a clean shutdown, so that the next binary has no log to [replay](super::replay).
 //!
 //! It is an ordinary snapshot of executed entries, so a crash at any point is safe. If the disk is full or stalls, the
 //! node stops without it, and the next start checks its replay.
@@ -13,19 +13,19 @@ use crate::{
 use alloc::vec::Vec;
 
 impl<S: Service> Node<S> {
-    /// When to give up the wait for the current write of that snapshot.
+    /// When to stop waiting for the current write of the shutdown snapshot.
     pub(super) fn last_snapshot_deadline(&self) -> Option<Time> {
         let progressed_at = self.last_snapshot.filter(|_| self.snapshotter.is_some())?;
         Some(progressed_at + self.config.options.election_timeout + self.journal.transfer_time())
     }
 
-    /// Begins, continues or ends that snapshot.
+    /// Begins, continues or finishes the shutdown snapshot.
     pub(super) fn advance_last_snapshot(&mut self, out: &mut Vec<Output>) {
         if self.last_snapshot.is_none() || self.journal.is_finalizing_snapshot() {
             return;
         }
         if self.snapshotter.is_none() {
-            // It may be a peer's snapshot, which this node will not install any more.
+            // The finalized snapshot may be one received from a peer, which this node will not install any more.
             let finalized = self.journal.take_finalized();
             if let Some(meta) = finalized.filter(|meta| meta.index <= self.applied) {
                 out.push(Output::Event(NodeEvent::SnapshotTaken { index: meta.index, state_hash: meta.state_hash }));

@@ -44,7 +44,8 @@ impl<S: Service> Node<S> {
             let index = batches.estimated_through.next();
             batches.estimated_through = index;
             let Some((_, batch)) = &log.at(index).accepted else { continue };
-            let requests = &mut batch.commands_with_callers().filter_map(|(caller, it)| Some((caller, it.payload()?)));
+            let requests =
+                &mut batch.commands_with_callers().filter_map(|(caller, command)| Some((caller, command.payload()?)));
             let time =
                 batch.timestamp().map(|timestamp| self.machine.service().execution_time(timestamp.time, requests));
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));

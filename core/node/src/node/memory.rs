@@ -1,9 +1,11 @@
-//! Checks of a node's memory against its hashes.
+//! Detects corruption of a node's memory, by checking the data against its hashes.
 //!
-//! A node that finds damage drops all outputs of that step, and stops. That is a crash just before the step, which is
-//! always safe. So the damage reaches no client, peer or finalized snapshot, and the next start reads the intact files.
+//! A node that finds corruption drops all outputs of that step, and stops. That is equivalent to a crash just before
+//! the step, which is always safe. So the corruption reaches no client, peer or finalized snapshot, and the next start
+//! reads the intact files.
 //!
-//! - A batch is checked before it is executed or sent. A receiver computes the digest anew, and would notice nothing.
+//! - A batch is checked before it is executed or sent, because a receiver computes the digest anew, and would notice
+//!   nothing.
 //! - Counters and sums are covered by the hash of the state, which must not change between two batches.
 //! - Sessions and the service check what they put into a snapshot. The service may also check what it reads.
 //! - The [scrubber](super::scrubber) visits all of these in the background.
@@ -27,7 +29,7 @@ pub(super) struct MemoryChecks {
     stage: Stage,
 }
 
-/// What a pass checks next.
+/// What the scrubber's pass over memory checks next.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Sessions,
@@ -43,9 +45,9 @@ impl MemoryChecks {
 }
 
 impl<S: Service> Node<S> {
-    /// Whether the step that has produced `outputs` has met damage.
+    /// Whether the step that has produced `outputs` has encountered corruption.
     #[inline]
-    pub(super) fn has_met_corruption(&self, outputs: &[Output]) -> bool {
+    pub(super) fn has_found_corruption(&self, outputs: &[Output]) -> bool {
         let is_corrupt = |output: &Output| matches!(output, Output::Send { message, .. } if has_corrupt_batch(message));
         self.memory.is_corrupt || self.machine.is_corrupt() || outputs.iter().any(is_corrupt)
     }
@@ -61,7 +63,7 @@ impl<S: Service> Node<S> {
         !self.memory.is_corrupt
     }
 
-    /// Continues the pass over memory. Returns whether it has ended.
+    /// Continues the pass over memory. Returns whether the pass is complete.
     pub(super) fn scrub_memory(&mut self, mut budget: Work) -> bool {
         self.check_state_hash();
         let log = self.replica.member.log();
@@ -90,7 +92,7 @@ impl<S: Service> Node<S> {
         false
     }
 
-    /// Lets the simulator damage the state. The node treats any change as corruption.
+    /// Lets the simulator corrupt the state. The node treats any change as corruption.
     #[doc(hidden)]
     pub fn service_to_corrupt(&mut self) -> &mut S {
         self.machine.service_mut()
@@ -117,7 +119,7 @@ mod tests {
             let index = node.status().last.next();
             let view = node.status().view;
             let message = PeerMessage::Batches { batches: vec![(index, corrupted.clone())] };
-            assert!(node.has_met_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));
+            assert!(node.has_found_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));
             let from = NodeId(0);
             let batch = corrupted.clone();
             let commit_index = Index::ZERO;

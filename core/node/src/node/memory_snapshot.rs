@@ -1,7 +1,8 @@
-//! The snapshot for a backup from a member that cannot write one, because its disk is full or blocked, or it has none.
+//! An in-memory snapshot, for a backup from a member that cannot write a snapshot file, because its disk is full or
+//! blocked, or because it has no disk.
 //!
-//! The node encodes one block in each turn and keeps the blocks in memory, in the place that its budget has for a
-//! second copy of the state. Clients copy them like those on disk.
+//! The node encodes one block in each loop iteration and keeps the blocks in memory. They use the part of the memory
+//! budget that is reserved for a second copy of the state. Clients copy them like the blocks of a snapshot on disk.
 //!
 //! # Why it is safe
 //! The state comes from applied entries, which are chosen. No peer sees this snapshot and it replaces no log, so it may
@@ -39,7 +40,7 @@ impl MemorySnapshot {
         matches!(self.stage, Stage::Encoding(_))
     }
 
-    /// `None` while the snapshot needs further turns.
+    /// The snapshot to offer to clients. `None` while it is still being encoded or freed.
     pub(super) fn offer(&self) -> Option<DurableSnapshot> {
         matches!(self.stage, Stage::Ready { .. }).then_some(self.offer)
     }
@@ -60,7 +61,8 @@ impl MemorySnapshot {
 }
 
 impl<S: Service> Node<S> {
-    /// The state supports one snapshot at a time, so none is written meanwhile.
+    /// Whether a snapshot is being encoded in memory. The state supports one snapshot at a time, so none is written to
+    /// disk meanwhile.
     pub(super) fn is_encoding_in_memory(&self) -> bool {
         self.memory_snapshot.as_ref().is_some_and(MemorySnapshot::is_encoding)
     }
@@ -69,7 +71,8 @@ impl<S: Service> Node<S> {
         self.memory_snapshot.as_ref()?.offer().filter(|offer| offer.meta.index >= index_min)
     }
 
-    /// Begins a snapshot of the current state, or makes way for one. The client repeats its request.
+    /// Begins a snapshot of the current state. If an older snapshot exists, frees that one instead, once it is no
+    /// longer in use. The client repeats its request.
     pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) {
         if let Some(older) = &mut self.memory_snapshot {
             if let Stage::Ready { used_at, is_copied } = older.stage
@@ -79,7 +82,7 @@ impl<S: Service> Node<S> {
             }
             return;
         }
-        // On a full disk, a snapshot in progress soon ends by itself.
+        // Only a blocked disk needs this. On a full disk, a snapshot in progress soon fails and is abandoned anyway.
         if self.journal.is_blocked() && !self.journal.is_finalizing_snapshot() {
             self.abandon_snapshot(out);
             self.journal.abandon_snapshot(out);

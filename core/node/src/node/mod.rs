@@ -4,11 +4,11 @@
 //!   Input ─┬─ Peer, Link ──> replica ──> journal ──> Output::Disk
 //!          ├─ Client ──────> replica (after the service has checked the request)
 //!          ├─ Disk ────────> journal
-//!          └─ Wake ────────> answer reads, run timers, then end the loop iteration: propose, confirm reads,
+//!          └─ Wake ────────> serve reads, run timers, then end the loop iteration: propose, confirm reads,
 //!                            sync the journal (group commit)
 //!
-//!   after each input: act on newly durable records; execute and answer committed commands; process one more block
-//!   of a snapshot that is being taken or received
+//!   after each input: act on newly durable records; execute committed commands and reply to them; process one more
+//!   block of a snapshot that is being taken or received
 //! ```
 //! Journal records and the next proposal are *urgent output*, which must not wait for the execution of a large batch.
 //! So the node returns that output first. The driver performs it and wakes the node again. The node then executes the
@@ -112,7 +112,7 @@ pub enum OpenError {
     /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
     #[error("the stored configuration of the current epoch is invalid. {KEEP_HINT}")]
     Configuration,
-    /// The cluster's level (the version of its log format) is higher than the node's options permit.
+    /// The cluster's feature level (the version of its log format) is higher than the node's options permit.
     #[error(
         "this data directory has level {0} for good, because its cluster was upgraded; run a version of \
          Ios that supports this level"
@@ -122,7 +122,7 @@ pub enum OpenError {
     TooSmall,
 }
 
-/// Advice to the operator when a data directory has content that no correct node writes.
+/// A hint for the operator when a data directory has content that no correct node writes.
 const KEEP_HINT: &str = "Keep this data directory, and report this as a fault of Ios";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
@@ -138,7 +138,8 @@ const LONG_ITERATION_STEPS: Work = 8;
 pub struct Node<S> {
     config: NodeConfig,
     phase: Phase,
-    /// The reason, and until it is reported, the write that stores its mark.
+    /// The reason for the quarantine. Until the quarantine is reported, also the ticket of the write that records it in
+    /// the identity.
     quarantine: Option<(Quarantine, Option<Ticket>)>,
     /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
@@ -160,13 +161,13 @@ pub struct Node<S> {
     is_execution_deferred: bool,
     /// The work spent on batches since the last [`Input::Wake`] began.
     batch_work: Work,
-    /// The unpaid work of checking the requests that have arrived since this time.
+    /// The work spent on checking incoming requests since the given time. It is limited for each interval.
     check_debts: (Time, Debts),
     /// The configurations that result from the log up to `applied`. Unrelated to the service's history of revisions.
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
-    /// While a stop waits for its [snapshot](last_snapshot): when that has last made progress.
+    /// While a shutdown waits for its [snapshot](last_snapshot): when that snapshot last made progress.
     last_snapshot: Option<Time>,
     memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
@@ -205,14 +206,15 @@ enum Phase {
     TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// The node only answers questions about itself: see [`quarantine`].
+    /// The node only responds to queries about itself: see [`quarantine`].
     Quarantined,
     Stopped,
 }
 
 impl<S: Service> Node<S> {
-    /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`]. `seed`
-    /// must be random, because peers tell the starts of a disk and of its copies apart by it.
+    /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`]. `seed` must be
+    /// random, because peers use it to distinguish a start of a data directory from a start of a copy of that
+    /// directory.
     pub fn open(
         config: NodeConfig,
         service: S,
@@ -248,14 +250,16 @@ impl<S: Service> Node<S> {
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
-        // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
+        // If the state of a corrupt snapshot was rebuilt from the log, the node continues as if it had found the
+        // corruption while running, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
         let corruption =
             Vec::from_iter(rebuilt.map(|meta| Output::Event(NodeEvent::SnapshotLost { index: meta.index })));
-        let opening_events = [recovery_notes(&recovered), corruption, trace.unwrap_or_default()].concat();
+        let opening_events = [recovery_events(&recovered), corruption, trace.unwrap_or_default()].concat();
         let epoch_config = voting_configuration(&config.configuration, &recovered, journal.feature_level())
             .ok_or(OpenError::Configuration)?;
-        let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
+        let quarantine =
+            Quarantine::of_mark(recovered.identity.incarnation).map(|reason| (reason, Some(journal.ticket())));
         let inbox = Inbox::new(&recovered);
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
@@ -310,7 +314,7 @@ impl<S: Service> Node<S> {
         let start = out.len();
         let has_outputs = self.phase != Phase::Stopped && !matches!(input, Input::TimeOfDay { .. });
         self.process(now, input, out);
-        if has_outputs && self.has_met_corruption(&out[start..]) {
+        if has_outputs && self.has_found_corruption(&out[start..]) {
             out.truncate(start);
             self.stop(out, Output::Fence(Fault::Memory));
         }
@@ -344,7 +348,7 @@ impl<S: Service> Node<S> {
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::Newcomer(hello) if self.participates() => {
                 self.with_context(out, |replica, context| {
-                    replica.peer_evidence.newcomer(context, &replica.member, &hello)
+                    replica.peer_evidence.newcomer_hello_received(context, &replica.member, &hello)
                 });
             }
             Input::Transferring { .. } | Input::Newcomer(_) => {
@@ -356,7 +360,7 @@ impl<S: Service> Node<S> {
                 let is_write = matches!(request.body, Body::Write { .. });
                 self.handle_request(out, connection, request);
                 if is_write {
-                    // The write is queued or refused. Nothing else happens until the next [`Input::Wake`].
+                    // The write is queued or rejected. Nothing else happens until the next [`Input::Wake`].
                     return;
                 }
             }
@@ -381,8 +385,7 @@ impl<S: Service> Node<S> {
                 }
             }
             Input::Wake => {
-                // Reads are answered after all other input, so that messages from peers do not wait behind large
-                // replies.
+                // Reads are served after all other input, so that messages from peers do not wait behind large replies.
                 self.respond_to_reads(out);
                 self.serve_watches(out);
                 self.machine.free_garbage();
@@ -398,8 +401,8 @@ impl<S: Service> Node<S> {
 
     fn forget_connection(&mut self, connection: ConnectionId) {
         self.watches.forget(connection);
-        // Each stream of watches and each waiter for a lock has a connection, and thousands of them may end together.
-        // They must not each search the queues of requests.
+        // Each watch stream and each waiter for a lock has a connection, and thousands of them may close at once. So a
+        // connection that was used only for watches skips the search through the queues of requests.
         if self.connections.remove(&connection) == Some(false) {
             return self.ready_reads.set_flow(connection, true);
         }
@@ -409,8 +412,8 @@ impl<S: Service> Node<S> {
         self.replica.forget(connection);
     }
 
-    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::EndOfIteration` ends the current *turn*, which is
-    /// one iteration of the driver's loop. That timer is due as soon as the driver has fed all other ready input.
+    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::EndOfIteration` ends the current
+    /// iteration of the driver's loop. That timer is due as soon as the driver has fed all other ready input.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
             return None;
@@ -531,7 +534,7 @@ impl<S: Service> Node<S> {
         self.replica.member.in_force()
     }
 
-    /// Whether this node, with its current disk, has a vote in its epoch.
+    /// Whether this node, with its current data directory, has a vote in its epoch.
     pub fn votes(&self) -> bool {
         self.replica.member.votes()
     }
@@ -602,7 +605,12 @@ impl<S: Service> Node<S> {
             foreign_members: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             draft: Some(self.configuration().spec().clone()),
-            zones: self.addresses().into_iter().map(|(id, it)| (id, it.zone)).filter(|it| !it.1.is_empty()).collect(),
+            zones: self
+                .addresses()
+                .into_iter()
+                .map(|(id, addresses)| (id, addresses.zone))
+                .filter(|(_, zone)| !zone.is_empty())
+                .collect(),
             lagging: self.replica.lagging(self.now).iter().collect(),
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
@@ -692,8 +700,8 @@ impl<S: Service> Node<S> {
         is_urgent
     }
 
-    /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers
-    /// stale reads: everything it has executed is committed, and it may hold the last copy of the data.
+    /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still serves stale
+    /// reads: everything it has executed is committed, and it may hold the last copy of the data.
     fn serves_reads(&self) -> bool {
         self.participates() || self.phase == Phase::Opening
     }
@@ -709,7 +717,8 @@ impl<S: Service> Node<S> {
         if self.is_forbidden_change(&message) {
             out.push(Output::Event(NodeEvent::Ignored(Ignored::Unsolicited)));
         } else if has_batches && self.is_iteration_long() && self.has_execution_backlog() {
-            // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
+            // Dropping the message is safe, because any message may be lost. Each loop iteration shortens the backlog,
+            // and the batches are sent again.
             Output::put_limit(out, Limit::LogMemoryBytes);
         } else if let PeerMessage::Clock(reading) = &message
             && self.participates()
@@ -736,13 +745,13 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Stops leading, refuses all waiting requests, and closes the connections of clients.
+    /// Stops leading, rejects all waiting requests, and closes the connections of clients.
     fn end_service(&mut self, out: &mut Vec<Output>) {
         if self.participates() {
             self.with_context(out, Replica::shut_down);
         }
-        let why = CloseReason::Stopping;
-        out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why }));
+        let reason = CloseReason::Stopping;
+        out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why: reason }));
     }
 
     fn begin_stop(&mut self, out: &mut Vec<Output>) {
@@ -774,7 +783,8 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running {
             self.advance_snapshots(out);
             self.with_context(out, Replica::send_evicted);
-            // Either may have committed the rest of the epoch, which voids the confirmed reads.
+            // Either of the two calls above may have committed the rest of the epoch, which invalidates the confirmed
+            // reads.
             self.with_context(out, Replica::end_epoch);
         }
         self.estimate_execution();
@@ -838,17 +848,17 @@ impl<S: Service> Node<S> {
     fn has_large_apply_backlog(&self) -> bool {
         let log = self.replica.member.log();
         let waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
-        let mut room = INLINE_APPLY_MAX;
+        let mut remaining = INLINE_APPLY_MAX;
         self.wants_to_execute()
             && waiting.map(|batch| batch.len().max(1)).any(|commands| {
-                let fits = commands <= room;
-                room = room.saturating_sub(commands);
+                let fits = commands <= remaining;
+                remaining = remaining.saturating_sub(commands);
                 !fits
             })
     }
 
-    /// Whether the committed batches wait for the next [`Input::Wake`], because this turn has done enough. A turn is
-    /// longer while too many pile up, because they cannot be evicted.
+    /// Whether the committed batches wait for the next [`Input::Wake`], because this loop iteration has used up its
+    /// work budget. The budget is larger while too many batches pile up, because unexecuted batches cannot be evicted.
     fn pauses_execution(&self) -> bool {
         self.batch_work >= self.config.options.limits.work_per_step as Work
             && self.participates()
@@ -859,10 +869,12 @@ impl<S: Service> Node<S> {
         self.batch_work >= LONG_ITERATION_STEPS * self.config.options.limits.work_per_step as Work
     }
 
+    /// Whether the committed batches that wait for execution exceed the memory limit of the log.
     fn has_execution_backlog(&self) -> bool {
         let log = self.replica.member.log();
         let mut waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
-        let fit = |room: usize, batch: &Batch| room.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
+        let fit =
+            |remaining: usize, batch: &Batch| remaining.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
         waiting.try_fold(self.config.options.limits.log_memory_bytes, fit).is_none()
     }
 
@@ -927,8 +939,8 @@ impl<S: Service> Node<S> {
             replica.forwards.keep_early_results(&replica.member, index, replies);
             let waiters = replica.take_waiters(context, index);
             assert!(waiters.len() == 0 || waiters.len() == replies.len(), "one answer per command");
-            for (waiter, answer) in waiters.zip(replies.drain(..)) {
-                reply(context, latencies, waiter, answer);
+            for (waiter, result) in waiters.zip(replies.drain(..)) {
+                reply(context, latencies, waiter, result);
             }
             replies.clear();
             if self.config.options.snapshot_growth > 0 {
@@ -962,7 +974,7 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// Checks that a node with this configuration may use the disk.
+/// Checks that a node with this configuration may use the data directory.
 fn check_config_fits_disk(config: &NodeConfig, recovered: &Recovered, journal: &Journal) -> Result<(), OpenError> {
     if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
         return Err(OpenError::NotAMember(config.node));
@@ -973,15 +985,16 @@ fn check_config_fits_disk(config: &NodeConfig, recovered: &Recovered, journal: &
     Ok(())
 }
 
-/// Refuses what no correct node leaves on its disk.
+/// Rejects a recovered state that no correct node leaves on its disk.
 fn check_recovered(recovered: &Recovered) -> Result<(), OpenError> {
     if let Some(index) = recovered.divergence {
         return Err(OpenError::Diverged(index));
     }
     let indexes = recovered.entries.iter().map(|entry| entry.index);
     let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
-    let reached =
-        recovered.commit_index.max(Some(recovered.lost_through).filter(|it| *it < Index::MAX).unwrap_or_default());
+    let reached = recovered
+        .commit_index
+        .max(Some(recovered.lost_through).filter(|bound| *bound < Index::MAX).unwrap_or_default());
     check_gaps(last_evicted, indexes, reached, recovered.has_loss()).map_err(OpenError::LogGap)?;
     // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
     // the rounds of valid views stay far below twice `ROUND_MAX`.
@@ -994,10 +1007,10 @@ fn check_recovered(recovered: &Recovered) -> Result<(), OpenError> {
 /// The configuration of the epoch in which the recovered node votes, without addresses; `None` if that configuration
 /// cannot result from changes to `genesis`.
 fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
-    let Some(EnteredEpoch { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
+    let Some(EnteredEpoch { first, draft: spec, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(EpochConfiguration::genesis(genesis.clone()));
     };
-    let configuration = genesis.with_spec(draft.clone(), disks).ok()?;
+    let configuration = genesis.with_spec(spec.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
     Some(EpochConfiguration {
         epoch,
@@ -1009,7 +1022,7 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
 }
 
 /// The trace events that describe what recovery found on the disk.
-fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
+fn recovery_events(recovered: &Recovered) -> Vec<Output> {
     let opened = NodeEvent::Opened {
         incarnation: recovered.identity.incarnation,
         promised: recovered.identity.promised,

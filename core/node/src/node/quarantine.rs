@@ -1,6 +1,8 @@
-//! A node in [`Quarantine`] processes no message and sends none. To its peers it is a paused process, so it may enter
-//! and leave at any moment. Its journal goes on, because a mark must become durable: otherwise an old copy could
-//! restart and meet no witness (H12), and a snapshot from across a fork could replace the only copy of writes.
+//! Entering and leaving [`Quarantine`]. A node in quarantine processes no message and sends none. To its peers it looks
+//! like a paused process, so it may enter and leave quarantine at any time. Its journal keeps running, because the mark
+//! of a permanent quarantine must become durable in the identity file. Otherwise an old copy of a data directory could
+//! restart and meet no peer that can expose it (H12), and a snapshot from the other branch of a fork could replace the
+//! only copy of some writes.
 
 use super::{Node, Phase, availability::Availability};
 use crate::{
@@ -11,7 +13,7 @@ use crate::{
 use alloc::vec::Vec;
 
 impl<S: Service> Node<S> {
-    /// While this is set, the driver keeps no links.
+    /// The reason why the node is in quarantine, if it is. Meanwhile the driver keeps no links.
     pub fn quarantine(&self) -> Option<&Quarantine> {
         self.quarantine.as_ref().map(|(reason, _)| reason)
     }
@@ -54,7 +56,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Waits for the mark, but no longer than any shutdown waits for its disk.
+    /// Stops the node once the quarantine mark is durable, but waits no longer than any shutdown waits for its disk.
     pub(super) fn stop_in_quarantine(&mut self, out: &mut Vec<Output>) {
         self.report_quarantine(out);
         if matches!(self.quarantine, Some((_, None))) || self.is_ready_to_stop(out) {

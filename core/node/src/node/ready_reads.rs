@@ -1,11 +1,11 @@
-//! The queue of reads that are ready to be answered, with backpressure for clients that do not read their answers.
+//! The queue of reads that are ready to be served, with backpressure for clients that do not read their responses.
 //!
-//! A short query may have a long result. So one step of the node produces only a bounded number of answer bytes, and a
-//! client whose send buffer is full gets no more answers until the buffer has drained. A read is evaluated when it is
-//! answered. The state may have changed since the read became ready. The result is still linearizable, because the read
-//! was in progress during those changes.
+//! A short query may have a long result. So one step of the node produces only a bounded number of response bytes, and
+//! a client whose send buffer is full gets no more responses until the buffer has drained. A read is evaluated when it
+//! is served. The state may have changed since the read became ready. The result is still linearizable, because the
+//! read was in progress during those changes.
 //!
-//! [Tenants](crate::caller::fair) are served round-robin, and each read is charged for the work of answering it.
+//! [Tenants](crate::caller::fair) are served round-robin, and each read is charged for the work of serving it.
 
 use crate::{
     audit::{self, AuditResult},
@@ -18,13 +18,13 @@ use crate::{
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-/// Reads that are ready to be answered.
+/// Reads that are ready to be served.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReadyReads {
     /// Reads from clients that are not known to be slow.
     queue: FairQueue<Read>,
-    /// The slow clients, with their deferred reads. A client is slow from the moment its send buffer is full until the
-    /// buffer has drained and no deferred read is left.
+    /// The slow clients, with their deferred reads. A client is slow from when its send buffer is full until the buffer
+    /// has drained and no deferred read is left.
     slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
     deferred_bytes: Shares,
@@ -38,22 +38,22 @@ struct SlowClient {
     bytes: usize,
 }
 
-/// A read that was refused because its queue is full.
+/// A read that was rejected because its queue is full.
 #[derive(Debug)]
 pub(super) struct RejectedRead {
     pub read: Read,
-    /// The byte limit that caused the refusal. `None` if the cause was the limit on the number of reads,
+    /// The byte limit that caused the rejection. `None` if the cause was the limit on the number of reads,
     /// [`Options::reads_max`].
     pub limit: Option<Limit>,
 }
 
 impl ReadyReads {
-    /// Whether no read can be answered now.
+    /// Whether no read can be served now.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.drained_clients.is_empty()
     }
 
-    /// Queues a read. Refuses it if too many reads or bytes are queued already.
+    /// Queues a read. Rejects it if too many reads or bytes are queued already.
     pub fn push(&mut self, read: Read, options: &Options) -> Result<(), RejectedRead> {
         if self.slow.contains_key(&read.connection) {
             return self.defer(read, &options.limits);
@@ -68,20 +68,20 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// Charges `tenant` for the work of answering a read. The work is measured in bytes.
+    /// Charges `tenant` for the work of serving a read. The work is measured in bytes.
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
         self.queue.charge(tenant, bytes);
     }
 
-    /// The next read: `Ok` if it should be answered, `Err` if it should be refused. The reads of slow clients come
-    /// after all other reads.
+    /// The next read: `Ok` if it should be served, `Err` if it should be rejected. The reads of slow clients come after
+    /// all other reads.
     pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RejectedRead>> {
         while let Some(read) = self.queue.pop_front() {
             if !self.slow.contains_key(&read.connection) {
                 return Some(Ok(read));
             }
-            if let Err(refused) = self.defer(read, limits) {
-                return Some(Err(refused));
+            if let Err(rejected) = self.defer(read, limits) {
+                return Some(Err(rejected));
             }
         }
         self.next_slow().map(Ok)
@@ -234,12 +234,12 @@ mod tests {
         };
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);
-        // Once client 1 turns out to be slow, most of its queued reads are refused, which empties the shared queue.
+        // Once client 1 turns out to be slow, most of its queued reads are rejected, which empties the shared queue.
         ready.set_flow(ConnectionId(1), false);
         ready.push(read(0, 1, 10), &options(10_000)).unwrap_err();
-        let (refused, answered): (Vec<_>, Vec<_>) =
+        let (rejected, served): (Vec<_>, Vec<_>) =
             core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).partition(Result::is_err);
-        assert_eq!((refused.len(), answered.len(), ready.queue.bytes()), (504, 0, 0));
+        assert_eq!((rejected.len(), served.len(), ready.queue.bytes()), (504, 0, 0));
         for connection in 2..100 {
             ready.set_flow(ConnectionId(connection), false);
             fill(&mut ready, connection, 1 << 17, 10_000);

@@ -1,14 +1,15 @@
 //! Rebuilds the replicated state while a node opens.
 //!
 //! # A replay is checked
-//! A start executes the log again. If the program has changed, that may give another past than the one that clients
-//! have seen, and the same one at all members. So with [`check_replay`](crate::Options::check_replay), each commit
-//! record has the hash of the member's state. The committed log is executed while the node opens, which writes nothing.
-//! A different hash fails the opening, so the previous program finds its directory unchanged.
+//! At startup, the node executes the log again. If the binary has changed, the result may differ from the state that
+//! clients have seen. Comparing members would not reveal that, because all of them would arrive at the same wrong
+//! state. So with [`check_replay`](crate::Options::check_replay), each commit record contains the hash of the member's
+//! state. The committed log is executed while the node opens, which writes nothing. A different hash fails the opening,
+//! so the previous binary finds its directory unchanged.
 //!
 //! A hash describes a committed prefix of the log, which no crash or later view changes. So a deterministic service
 //! never fails the check, and a lost or repeated record only moves the last index that is checked. A batch whose
-//! execution has panicked has no hash, so a repaired program may execute it.
+//! execution has panicked has no hash, so a fixed binary may execute it.
 
 use super::{Node, NodeConfig, OpenError};
 use crate::{
@@ -25,7 +26,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecordedHashes {
     pending: VecDeque<StateHash>,
-    /// The first index at which the replay has arrived at another hash.
+    /// The first index at which the replay has produced a different hash.
     pub differs_at: Option<Index>,
 }
 
@@ -47,16 +48,16 @@ pub(crate) struct StateReplay<S> {
     pub history: ConfigurationHistory,
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
-    /// The damaged snapshot, if its state was rebuilt from the log.
+    /// The corrupt snapshot, if its state was rebuilt from the log.
     pub rebuilt: Option<SnapshotMeta>,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
     pub recorded: RecordedHashes,
-    /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
-    /// which therefore keeps the batches after a damaged snapshot in memory.
+    /// Whether peers can repair a corrupt snapshot and resend the log after it. This is false in disaster recovery,
+    /// which therefore keeps the batches after a corrupt snapshot in memory.
     pub has_peers: bool,
     bytes_max: u64,
-    /// Whether the replay was given up at `bytes_max`.
+    /// Whether the replay was abandoned because the state exceeded `bytes_max`.
     pub is_too_large: bool,
 }
 
@@ -80,13 +81,16 @@ impl<S: Service> StateReplay<S> {
         })
     }
 
-    fn has_capacity(&mut self) -> bool {
-        let service = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
-        self.is_too_large |= service.map(|it| it.size() + it.history_size()).sum::<u64>() > self.bytes_max;
+    /// Checks whether the state still fits into `bytes_max`. If not, sets `is_too_large`, and returns false from then
+    /// on.
+    fn check_size(&mut self) -> bool {
+        let services = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
+        self.is_too_large |=
+            services.map(|service| service.size() + service.history_size()).sum::<u64>() > self.bytes_max;
         !self.is_too_large
     }
 
-    /// Another state before index 1. Nothing must have been restored yet.
+    /// A new, empty state, as before index 1. Must be called before anything has been restored.
     fn blank(&self) -> Machine<S> {
         let genesis = &self.history.epoch_after(Index::ZERO).configuration;
         let mut service = self.machine.service().blank();
@@ -97,7 +101,7 @@ impl<S: Service> StateReplay<S> {
 
 impl<S: Service> Replay for StateReplay<S> {
     fn block(&mut self, block: &[u8]) -> bool {
-        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok()) && self.has_capacity()
+        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok()) && self.check_size()
     }
 
     fn finish_snapshot(&mut self, meta: &SnapshotMeta) -> bool {
@@ -139,9 +143,9 @@ impl<S: Service> Replay for StateReplay<S> {
         if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;
         }
-        // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed. It may
-        // still be evicted from memory if peers can resend it.
-        if index != self.machine.applied().next() || !self.has_capacity() {
+        // A corrupt snapshot leaves a gap between the state and the log, so the batch cannot be executed. It may still
+        // be evicted from memory if peers can resend it.
+        if index != self.machine.applied().next() || !self.check_size() {
             return self.has_peers;
         }
         let mut discarded = Vec::new();
@@ -165,10 +169,12 @@ impl<S: Service> Node<S> {
             }
             self.opening_events.append(&mut outputs);
         }
-        // A service that has failed stops the node at its first step, and has a better explanation.
+        // Ignore the difference if the service has failed. That failure stops the node at its first step, with a better
+        // explanation.
         match recorded.differs_at.filter(|_| !self.machine.is_corrupt()) {
             Some(index) if self.config.options.check_replay => return Err(OpenError::ReplayDiffers(index)),
-            // The snapshot replaces the old hashes.
+            // Without `check_replay`, the new state is accepted. A snapshot then replaces the records with the old
+            // hashes.
             Some(_) => self.replica.catch_up.request_snapshot(self.applied),
             None => {}
         }
@@ -186,7 +192,7 @@ pub(super) fn execute_batch<S: Service>(
     replies: &mut Vec<CommandResult>,
 ) -> u64 {
     machine.apply(index, batch, out, replies);
-    machine.follow(history, batch);
+    machine.update_configuration(history, batch);
     let digest = batch.digest();
     let log_time = machine.log_time();
     let state_hash = machine.state_hash();

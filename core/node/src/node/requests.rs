@@ -1,11 +1,11 @@
-//! Client requests: the node answers them, or passes them on to the replica.
+//! Client requests: the node responds to them, or passes them on to the replica.
 
 use super::{Node, Phase, Unavailable, ready_reads::RejectedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
     caller::{
         Caller, CallerRef,
-        permissions::{Action, ClusterPermission, Denial, Need, USE_OF_SESSION},
+        permissions::{Action, ClusterPermission, Denial, RequiredAuthorization, USE_OF_SESSION},
     },
     ids::{ConnectionId, NodeId},
     interface::{NodeEvent, Output},
@@ -30,14 +30,15 @@ use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;
 
 /// The maximum size of an *urgent* write. Such a write, for example a refresh of leases, has priority under overload. A
-/// larger write counts as an ordinary one. The limit leaves room for the ids of 16,000 leases.
+/// larger write counts as an ordinary one. The limit is enough for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
-/// The read of an unknown user waits for the state that answers it, which may know the user. A read of more bytes than
-/// this is denied at once, and is neither parsed nor kept.
+/// A read by an unknown user is authorized only when it is served, because the state may know the user by then. If such
+/// a read has more bytes than this, it is denied at once, and is neither parsed nor kept.
 const UNAUTHENTICATED_READ_BYTES_MAX: usize = 1 << 10;
+/// The interval for which the work of checking requests is limited.
 const CHECK_INTERVAL: Nanos = Nanos::millis(200);
 
-/// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
+/// The response to a request, `Ok(None)` if the response is sent later, or a rejection.
 pub(super) type RequestOutcome = Result<Option<ClientResponse>, Rejection>;
 
 impl<S: Service> Node<S> {
@@ -49,8 +50,8 @@ impl<S: Service> Node<S> {
         let ClientRequest { tag, caller, body } = request;
         let waiter = Waiter::Client { connection, request: key, at: self.now };
         let caller = if connection.is_local() { self.local_caller(caller, &body) } else { caller };
-        if let Need::Permission(right) = body.need()
-            && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
+        if let RequiredAuthorization::Permission(permission) = body.required_authorization()
+            && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(permission))
         {
             return send_denial(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
         }
@@ -133,8 +134,8 @@ impl<S: Service> Node<S> {
             return Err(Rejection::TooManyWatches { limit: limit.get() });
         }
         match (limits.requests_per_second, body) {
-            // The rate limit must not make a user's leases and sessions expire, so their renewals first draw on a
-            // separate token bucket. They count against the user's limit only if that bucket is empty.
+            // The rate limit must not make a user's leases and sessions expire, so their renewals first use a separate
+            // token bucket. They count against the user's limit only if that bucket is empty.
             (Some(limit), Body::Write { payload, .. }) if service.is_urgent(payload) => {
                 let exempt = self.rate_limits.admit_exempt(self.now, caller.tenant(), payload.len());
                 exempt.or_else(|_| self.rate_limits.admit(self.now, caller.tenant(), limit))
@@ -164,7 +165,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether `message` forwards an unauthorized configuration change. The forwarding follower has checked the
-    /// caller's rights too, but that follower's state may have been stale.
+    /// caller's permissions too, but that follower's state may have been stale.
     #[inline]
     pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
         let PeerMessage::ForwardChange(change) = message else { return false };
@@ -208,8 +209,8 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    /// The refusal of a write that has failed a check. Alarms and the quota are checked against this member's state,
-    /// which may be stale at a follower.
+    /// Rejects a write that has failed a check. Alarms and the quota are checked against this member's state, which may
+    /// be stale at a follower. In that case, the check is repeated later.
     #[cold]
     fn reject_write(&mut self, out: &mut Vec<Output>, request: Request, rejection: Rejection) -> RequestOutcome {
         let may_be_stale = matches!(rejection, Rejection::Alarm(_) | Rejection::Full { .. });
@@ -217,7 +218,7 @@ impl<S: Service> Node<S> {
         if may_be_stale && self.replica.member.role() != ReportedRole::Leader && !connection.is_local() {
             return self.recheck_later(out, request);
         }
-        // The gateway follows such a refusal with a read and a retry. Only the read counts against the user's limit.
+        // The gateway follows such a rejection with a read and a retry. Only the read counts against the user's limit.
         let caller = request.caller.borrowed();
         if may_be_stale
             && connection.is_local()
@@ -228,7 +229,7 @@ impl<S: Service> Node<S> {
         Err(rejection)
     }
 
-    /// Postpones the refusal of a command: see [`Purpose::Recheck`]. Without forwarding, the client is redirected.
+    /// Postpones the rejection of a command: see [`Purpose::Recheck`]. Without forwarding, the client is redirected.
     #[cold]
     fn recheck_later(
         &mut self,
@@ -248,7 +249,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Refuses a command for the reason that the current state gives. If there is none, the client is told to retry.
+    /// Rejects a command for the reason that the current state gives. If there is none, the client is told to retry.
     #[cold]
     fn recheck(&mut self, out: &mut Vec<Output>, read: &Read) {
         let service = self.machine.service();
@@ -268,8 +269,8 @@ impl<S: Service> Node<S> {
         self.metered_check(caller, payload, |service| Ok(service.check_quota(caller, payload)?))
     }
 
-    /// At a leader, refuses the queued writes that some member could not execute. The retry of an executed write only
-    /// fetches its reply.
+    /// At a leader, rejects the queued writes that some member could not execute. The retry of an executed write is
+    /// exempt, because it only fetches the stored reply.
     #[inline]
     pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, machine, .. } = self;
@@ -285,7 +286,8 @@ impl<S: Service> Node<S> {
         });
     }
 
-    /// A check may read the state. The requests of one [`CHECK_INTERVAL`] share a bound on that work.
+    /// Runs `check`, and charges the caller for its work, because a check may read the state. The requests of one
+    /// [`CHECK_INTERVAL`] share a bound on that work.
     #[inline]
     fn metered_check(
         &mut self,
@@ -299,7 +301,7 @@ impl<S: Service> Node<S> {
             *since = self.now;
             *debts = Debts::new(&self.config.options.limits);
         }
-        if debts.bars(|| caller.tenant()) {
+        if debts.is_blocked(|| caller.tenant()) {
             return Err(Rejection::OVERLOADED);
         }
         let before = service.work();
@@ -308,14 +310,14 @@ impl<S: Service> Node<S> {
         result
     }
 
-    /// Whether the state of this node may be shown, although it may be old.
+    /// Whether this node serves stale reads: its state may be old, but is valid.
     pub fn serves_stale_reads(&self) -> bool {
         self.serves_reads() && self.has_own_state()
     }
 
-    /// A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until it
-    /// has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the old
-    /// cluster's revision and lease ids.
+    /// Whether the node has a state of its own cluster. A node that has lost its state cannot serve even a stale read.
+    /// Nor can a node restored from a backup, until it has applied the *start entry*, the batch that starts the
+    /// restored cluster. Before that, its state has the old cluster's revision and lease ids.
     fn has_own_state(&self) -> bool {
         !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting()
     }
@@ -367,7 +369,7 @@ impl<S: Service> Node<S> {
                 client,
             }));
         }
-        // A node that cannot finish opening may hold the last copy of the data.
+        // A node that cannot finish opening still serves backups, because it may hold the last copy of the data.
         let is_rescue = matches!(request, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. })
             && self.phase == Phase::Opening
             && self.journal.lacks_storage();
@@ -392,7 +394,7 @@ impl<S: Service> Node<S> {
                 Err(Rejection::NotReady)
             }
             Admin::Snapshot { above } => {
-                self.snapshot_covering(out, above).map(|it| Some(self.snapshot_response(tag, it)))
+                self.snapshot_covering(out, above).map(|snapshot| Some(self.snapshot_response(tag, snapshot)))
             }
             Admin::SnapshotBlock { meta, number } => {
                 self.request_block(out, BlockRequest { connection, tag, meta, number })
@@ -400,8 +402,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// The status. It includes the state hash only if `caller` has the right to monitor. The hash depends on all stored
-    /// values, so a user could use it to test guesses about the values of other users.
+    /// The status. It includes the state hash only if `caller` has the permission to monitor. The hash depends on all
+    /// stored values, so a user could use it to test guesses about the values of other users.
     fn status_for(&self, caller: &Caller) -> Status {
         match self.machine.service().authorize(caller.borrowed(), Action::Use(ClusterPermission::Monitor)) {
             Ok(()) => self.status(),
@@ -431,7 +433,7 @@ impl<S: Service> Node<S> {
         self.replica.member.leader().is_some() && self.unavailable_reason() != Some(Unavailable::CatchingUp)
     }
 
-    /// Answers forwarded commands that were executed before the leader's report of their position arrived.
+    /// Replies to forwarded commands that were executed before the leader's report of their position arrived.
     #[inline]
     pub(super) fn reply_with_reported_results(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, latencies, .. } = self;
@@ -444,7 +446,7 @@ impl<S: Service> Node<S> {
     /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
-            let is_progressing = !self.replica.member.lacks_batches() || self.watches.has_applied_more(self.applied);
+            let is_progressing = !self.replica.member.lacks_batches() || self.watches.observe_applied(self.applied);
             let is_following_log = self.follows_log() && is_progressing;
             let timeout = self.replica.member.timeout();
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
@@ -452,22 +454,22 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Queues the reads that may be answered now.
+    /// Queues the reads that may be served now.
     pub(super) fn collect_reads(&mut self, out: &mut Vec<Output>) {
         while let Some(reads) = self.replica.reads.take_confirmed(&self.replica.member, self.applied) {
             reads.into_iter().for_each(|read| self.queue_read(out, read));
         }
     }
 
-    /// Queues a read. It is answered at the end of the loop iteration, or once its client accepts data again.
+    /// Queues a read. It is served at the end of the loop iteration, or once its client accepts data again.
     fn queue_read(&mut self, out: &mut Vec<Output>, read: Read) {
-        if let Err(refused) = self.ready_reads.push(read, &self.config.options) {
-            reject_read(out, &refused);
+        if let Err(rejected) = self.ready_reads.push(read, &self.config.options) {
+            reject_read(out, &rejected);
         }
     }
 
-    /// Answers reads until their work reaches the limit `work_per_step`. Also answers one read of a slow
-    /// client, that is, a client whose send buffer was full. So other clients cannot starve the slow ones.
+    /// Serves reads until their work reaches the limit `work_per_step`. Also serves one read of a slow client, that is,
+    /// a client whose send buffer was full. So other clients cannot starve the slow ones.
     pub(super) fn respond_to_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
@@ -485,7 +487,7 @@ impl<S: Service> Node<S> {
                     self.ready_reads.charge(read.tenant(), work::as_bytes(work));
                     spent += work;
                 }
-                Err(refused) => reject_read(out, &refused),
+                Err(rejected) => reject_read(out, &rejected),
             }
             if spent >= self.config.options.limits.work_per_step as Work && !self.ready_reads.is_empty() {
                 return Output::put_limit(out, Limit::WorkPerStep);
@@ -505,8 +507,8 @@ impl<S: Service> Node<S> {
             send_denial(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
             return 0;
         }
-        if let Some(what) = service.describe(payload, &[]) {
-            out.push(Output::Event(NodeEvent::AuditedRead { caller: caller.clone(), what: what.into() }));
+        if let Some(description) = service.describe(payload, &[]) {
+            out.push(Output::Event(NodeEvent::AuditedRead { caller: caller.clone(), what: description.into() }));
         }
         let mut reply = Vec::new();
         service.query_at(self.leader_time(), payload, &mut reply);
@@ -524,14 +526,14 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
-/// Reports a denial for the audit log, and returns the refusal for the client.
+/// Reports a denial for the audit log, and returns the rejection for the client.
 #[cold]
 fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Rejection {
     Output::put_denial(out, caller.borrowed(), &denial, summary);
     Rejection::Denied(denial)
 }
 
-/// Reports a denial for the audit log, and sends the refusal to the client.
+/// Reports a denial for the audit log, and sends the rejection to the client.
 fn send_denial(
     out: &mut Vec<Output>,
     (connection, request): (ConnectionId, RequestKey),
@@ -550,30 +552,30 @@ fn reject_read(out: &mut Vec<Output>, RejectedRead { read, limit }: &RejectedRea
     out.push(Output::Reply { connection: read.connection, response: ClientResponse::Rejected { request, rejection } });
 }
 
-/// Answers the client that waits for a command. If a follower forwarded the command, that follower answers.
+/// Replies to the client that waits for a command. If a follower forwarded the command, that follower replies instead.
 #[inline]
-pub(super) fn reply(context: &mut StepContext, latencies: &mut Latencies, waiter: Waiter, answer: CommandResult) {
+pub(super) fn reply(context: &mut StepContext, latencies: &mut Latencies, waiter: Waiter, result: CommandResult) {
     if let Waiter::Client { connection, request, at } = waiter {
         let histogram = match request {
             RequestKey::Write(..) => &mut latencies.writes,
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
         histogram.record(context.now.since(at));
-        // If a session command of the gateway is denied, it was sent just before authentication was enabled. The answer
+        // If a session command of the gateway is denied, it was sent just before authentication was enabled. The result
         // `Overloaded` makes the gateway retry, and the retry carries the member's identity.
-        let answer = match (request, answer) {
+        let result = match (request, result) {
             (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
-            (_, answer) => answer,
+            (_, result) => result,
         };
-        Output::put(context.out, || Output::Reply { connection, response: response_for(request, answer) });
+        Output::put(context.out, || Output::Reply { connection, response: response_for(request, result) });
     }
 }
 
-fn response_for(request: RequestKey, answer: CommandResult) -> ClientResponse {
-    if let Some(rejection) = answer.rejection() {
+fn response_for(request: RequestKey, result: CommandResult) -> ClientResponse {
+    if let Some(rejection) = result.rejection() {
         return ClientResponse::Rejected { request, rejection };
     }
-    match (request, answer) {
+    match (request, result) {
         (RequestKey::Write(session, sequence), CommandResult::Reply { revision, payload, .. }) => {
             ClientResponse::Written { session, sequence, revision, payload }
         }
@@ -581,6 +583,6 @@ fn response_for(request: RequestKey, answer: CommandResult) -> ClientResponse {
             ClientResponse::Registered { tag, session, ttl }
         }
         (RequestKey::Tag(tag), CommandResult::Done) => ClientResponse::Done { tag },
-        (request, answer) => unreachable!("{answer:?} does not answer {request:?}"),
+        (request, result) => unreachable!("{result:?} does not answer {request:?}"),
     }
 }

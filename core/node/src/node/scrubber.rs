@@ -1,7 +1,8 @@
-//! The scrubber looks for damage in the background, so that it is found while intact copies exist.
+//! The scrubber looks for corruption in the background, so that corruption is found while intact copies still exist.
 //!
-//! Each step checks a little [memory](super::memory), and starts one read of the journal's files. A pass ends when
-//! both are through. Memory does not wait for the disk, and starts over if it is through first.
+//! Each step checks a small part of [memory](super::memory), and starts one read of the journal's files. A pass is
+//! complete when both memory and files have been checked. The check of memory does not wait for the disk, and starts
+//! over if it finishes first.
 
 use super::{Node, Phase};
 use crate::{
@@ -15,12 +16,13 @@ use crate::{
 use alloc::{string::ToString, vec::Vec};
 
 const WORK_PER_STEP: Work = 300_000;
-/// The time between two passes, in pauses between steps.
+/// The time between two passes, as a multiple of the pause between two steps.
 const PAUSES_BETWEEN_PASSES: u64 = 50;
-/// After this many steps a pass slows down. So a small store is checked soon, and a large one keeps no disk busy.
+/// After this many steps a pass slows down. So a small store is checked quickly, and a large one does not keep the disk
+/// busy.
 const FAST_STEPS: u64 = 100;
 const PAUSES_PER_SLOW_STEP: u64 = 4;
-/// The scrubber takes one in this many parts of a disk's time.
+/// The scrubber uses at most `1 / DISK_TIME_PARTS` of the disk's time.
 const DISK_TIME_PARTS: u64 = 20;
 
 #[derive(Clone, Debug)]
@@ -33,7 +35,7 @@ pub(super) struct Scrubber {
     read: Option<(OpId, Time)>,
     next_read_at: Time,
     passes: u64,
-    /// When the last pass ended, or the node opened, which reads all files too.
+    /// When the last pass finished, or else when the node opened, because opening reads all files too.
     checked_at: Time,
 }
 
@@ -53,7 +55,7 @@ impl Scrubber {
 }
 
 impl<S: Service> Node<S> {
-    /// A node that cannot finish opening serves reads, so its memory is checked too.
+    /// When the next step is due. A node that cannot finish opening serves reads, so its memory is checked too.
     pub(super) fn scrub_due(&self) -> Option<Time> {
         self.scrubber.as_ref().filter(|_| self.serves_reads()).map(|scrubber| scrubber.next_step_at)
     }
@@ -83,7 +85,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Slows the scrubber down if `op` was its read and took long. One hang does not hold up the rest of the pass.
+    /// Slows the scrubber down if `op` was its read and took long. The delay is capped, so that a single hanging read
+    /// does not hold up the rest of the pass.
     pub(super) fn time_scrub_read(&mut self, op: OpId) {
         if let Some(scrubber) = &mut self.scrubber
             && let Some((_, since)) = scrubber.read.take_if(|(read, _)| *read == op)
@@ -115,7 +118,7 @@ mod tests {
         let mut node = cluster().take(0);
         let pause = node.config.options.scrub_pause;
         node.scrubber = Scrubber::new(node.now, pause);
-        // No read ends, so the pass goes on.
+        // No read completes, so the pass never finishes.
         for step in 1..=FAST_STEPS {
             node.scrub(&mut Vec::new());
             let pauses = if step < FAST_STEPS { 1 } else { PAUSES_PER_SLOW_STEP };

@@ -104,17 +104,20 @@ impl<S: Service> Node<S> {
         out.push(Output::Event(NodeEvent::SnapshotBegun { index }));
     }
 
-    /// Whether the cluster does not adapt to this member, and is about to exhaust its memory or its disk.
+    /// Whether the cluster's data is about to exhaust this member's memory or disk, and the cluster does not limit its
+    /// size for this member.
     pub(super) fn is_outgrown(&self) -> bool {
         let options = &self.config.options;
         let received = self.restorer.as_ref().map(Restorer::service);
         let bytes = |service: &S| service.size() + service.history_size();
-        let own = bytes(self.machine.service());
-        let other = received.map_or(0, bytes);
-        // A voter that was down may have missed the entry that has left it out.
-        let receives_too_much =
-            || options.capacity.zip(received).is_some_and(|(it, copy)| it.is_too_small_for(copy.size()));
-        (own + other > options.memory_bytes_max || own.max(other) > options.snapshot_bytes_max)
+        let own_bytes = bytes(self.machine.service());
+        let received_bytes = received.map_or(0, bytes);
+        // A voter that was down may have missed the entry that excluded it from the cluster's capacity.
+        let receives_too_much = || {
+            options.capacity.zip(received).is_some_and(|(capacity, service)| capacity.is_too_small_for(service.size()))
+        };
+        (own_bytes + received_bytes > options.memory_bytes_max
+            || own_bytes.max(received_bytes) > options.snapshot_bytes_max)
             && (!self.votes() || self.machine.capacities().leaves_out(self.id()) || receives_too_much())
     }
 
@@ -158,7 +161,7 @@ impl<S: Service> Node<S> {
         let size = self.config.options.snapshot_block as usize;
         let added = snapshotter.block(&mut self.machine, size, |block| self.journal.add_block(block));
         let pending_bytes = self.journal.pending_blocks() * size;
-        // Nobody waits for this snapshot, so a quick disk gets single blocks, which delay group commits least.
+        // Nobody waits for this snapshot, so a fast disk gets single blocks, which delay group commits least.
         let gathers = !snapshotter.is_finished()
             && self.journal.should_gather_blocks(self.config.options.heartbeat)
             && pending_bytes < self.config.options.limits.disk_backlog_bytes / 2;
@@ -193,8 +196,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    // This function and the next two hold whole states on the stack. Inlined, they would make every step probe the
-    // pages of that frame.
+    // This function and the next two hold whole states on the stack. If they were inlined, every step would have to
+    // probe the pages of that large stack frame.
     #[inline(never)]
     fn begin_restore(&mut self) {
         self.cancel_snapshot();
@@ -240,7 +243,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether the snapshot on disk is damaged, and not replaced yet.
+    /// Whether the snapshot on disk is corrupt, and not replaced yet.
     pub fn lacks_snapshot(&self) -> bool {
         self.journal.snapshot().is_none() && self.replica.member.log().base() > Index::ZERO
     }
@@ -257,7 +260,7 @@ impl<S: Service> Node<S> {
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
         if let Some(payload) =
-            self.memory_snapshot.as_mut().and_then(|it| it.block(self.now, &block.meta, block.number))
+            self.memory_snapshot.as_mut().and_then(|snapshot| snapshot.block(self.now, &block.meta, block.number))
         {
             return Ok(Some(ClientResponse::SnapshotBlock { tag: block.tag, payload }));
         }
@@ -287,7 +290,8 @@ impl<S: Service> Node<S> {
         if newest.is_some() {
             return Ok(newest);
         }
-        // A snapshot needs an entry. Even in an empty cluster, a leader proposes one with the capacities.
+        // A snapshot needs at least one applied entry. Even in an empty cluster, a leader proposes an entry with the
+        // capacities.
         let expects_entry = self.leader().is_some() && self.config.options.capacity.is_some();
         if self.applied == Index::ZERO && !(expects_entry && index_min > Index::ZERO) {
             return Err(Rejection::Invalid(NO_STATE.to_string()));

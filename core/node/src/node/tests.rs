@@ -1,4 +1,5 @@
-//! Tests that look into a running node, and the means to do so for the tests of the replica.
+//! Tests that inspect the internals of a running node, and helpers that the tests of the replica use for the same
+//! purpose.
 
 use super::*;
 use crate::{

@@ -1,6 +1,6 @@
 //! Divides a member's disk space, so that its own data never fills the disk.
 //!
-//! Only a new snapshot frees space, and it is written beside the old one. So its place is always kept free:
+//! Only a new snapshot frees space, and it is written beside the old one. So the space for it is always kept free:
 //!
 //! | use | 32nds | enforced by |
 //! | --- | --- | --- |
@@ -14,16 +14,19 @@ use crate::{configuration::capacity::Capacity, options::Options};
 impl Options {
     /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.
     pub fn fit_disk(&mut self, bytes: u64) {
-        // A smaller budget would leave a segment no room for records.
+        // One share is a 32nd of the budget. It is at least 32 KiB, because a smaller segment would have no space for
+        // records.
         let share = (bytes / 32).max(32 << 10) / 4096 * 4096;
         let lower = |limit: u32, to: u64| u64::from(limit).min(to) as u32;
         let capacity = self.capacity.get_or_insert(Capacity::UNLIMITED);
         capacity.service_bytes = capacity.service_bytes.min(8 * share);
-        // The rest is for writes that pass the quota together, for leases, and for some history.
+        // The quota is four fifths of the capacity. The rest is for concurrent writes that each pass the quota check,
+        // for leases, and for some history.
         capacity.quota_bytes = capacity.quota_bytes.min(8 * share / 5 * 4);
         capacity.sessions = lower(capacity.sessions, (share >> 12).max(256));
         capacity.reply_bytes = lower(capacity.reply_bytes, (share / 4).max(1 << 20));
-        // A member to which the cluster does not adapt uses a part of the last row before it stops.
+        // A member for which the cluster does not limit its data may use a part of the reserve (the last row of the
+        // table) before it stops.
         self.snapshot_bytes_max = 10 * share;
         let journal = &mut self.journal;
         journal.log_bytes = Some(8 * share);

@@ -49,10 +49,10 @@ pub struct Options {
     /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
     /// delay applies: the leader waits only for clients that were recently active, and for at most 4 ms.
     pub batch_interval: Nanos,
-    /// Whether the leader announces each commit at once, unless a proposal that carries it leaves in the same turn.
-    /// Without it, the clients of a follower wait for the next proposal or heartbeat.
+    /// Whether the leader announces each commit at once, unless a proposal that carries the commit is sent in the same
+    /// loop iteration. Without this option, the clients of a follower wait for the next proposal or heartbeat.
     pub explicit_commit: bool,
-    /// Whether a batch is sent only to a quorum at first, and to the other members if the quorum does not answer in
+    /// Whether a batch is sent only to a quorum at first, and to the other members if the quorum does not respond in
     /// time.
     pub thrifty: bool,
     /// Which members run phase 2 on behalf of this node while it is the leader.
@@ -62,16 +62,16 @@ pub struct Options {
     pub participant: Participant,
     /// Whether this node serves quorum reads, which involve no leader.
     pub participant_read: bool,
-    /// Maximum number of requests that wait to be proposed. Further ones are refused as overloaded, except for
-    /// [a reserve](crate::caller::fair::has_capacity) for other tenants. Urgent commands are counted separately.
+    /// Maximum number of requests that wait to be proposed. Further ones are rejected as overloaded, except for [a
+    /// reserve](crate::caller::fair::has_capacity) for other tenants. Urgent commands are counted separately.
     pub queue_max: usize,
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.
     pub slow_request: Nanos,
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
-    /// are ready to be answered. A read counts as waiting until it is confirmed and enough of the log is applied.
+    /// are ready to be served. A read counts as waiting until it is confirmed and enough of the log is applied.
     pub reads_max: usize,
-    /// Approximate memory limit for all watches, in bytes. Further watches are refused.
+    /// Approximate memory limit for all watches, in bytes. Further watches are rejected.
     pub watch_memory: usize,
     /// Maximum bytes of bulk data that wait for one peer. Send windows stay within half of this.
     pub link_bytes: usize,
@@ -85,9 +85,9 @@ pub struct Options {
     ///   writes.
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
-    /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
-    /// the limit, the leader refuses new commands as overloaded until a snapshot is done. Batches that are kept for
-    /// a peer that receives a snapshot do not count.
+    /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At the
+    /// limit, the leader rejects new commands as overloaded until a snapshot is done. Batches that are kept for a peer
+    /// that receives a snapshot do not count.
     pub length: u64,
     /// Maximum bytes of batches in the log, enforced in the same way as `length`. The default is so high that only the
     /// disk limits the log. The log grows to the size of the state between two snapshots, so a lower default would not
@@ -98,37 +98,40 @@ pub struct Options {
     /// The pause between two steps of the scrubber, which checks files and memory. Zero turns it off, and new snapshots
     /// are then not read back.
     pub scrub_pause: Nanos,
-    /// The highest cluster level (feature version) that this node supports. Only simulations of upgrades change it.
+    /// The highest feature level that this node supports. Only simulations of upgrades change it.
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
     /// Bounds that no deployment needs to change.
     pub limits: Limits,
     pub durations: Durations,
-    /// How much replicated state this member has room for. `None` puts no limit on the cluster.
+    /// How much replicated state fits into this member. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
-    /// The cluster does not adapt to a learner, nor to a voter that is [left out](Capacity::is_left_out). So they stop
-    /// once their copies of the state and the history take more than this many bytes.
+    /// The cluster does not limit its data to the capacity of a learner, nor to that of a voter that is [left
+    /// out](Capacity::is_left_out). So such a member stops once its copies of the state and the history take more than
+    /// this many bytes of memory.
     pub memory_bytes_max: u64,
-    /// They also stop once a single copy takes more than this, because their disk has to hold two snapshots.
+    /// Such a member also stops once a single copy takes more than this many bytes, because its disk has to hold two
+    /// snapshots.
     pub snapshot_bytes_max: u64,
     /// The addresses of the members, this one included. Addresses that a configuration change specifies take
     /// precedence over these. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
-    /// False if the driver reports writes as durable without a sync. Then peers do not expect a later start to remember
-    /// this one.
+    /// False if the driver reports writes as durable without a sync. Then peers do not expect a later incarnation to
+    /// remember what this one has written.
     pub has_syncs: bool,
-    /// For a service whose `apply` may change between two runs. The member records hashes of its state, refuses to
-    /// start if the replay of its log gives others, and takes a snapshot at a clean stop. Without this option, a start
-    /// accepts such a replay for good.
+    /// For a service whose `apply` may change between two runs. The member records hashes of its state, does not start
+    /// if the replay of its log yields different hashes, and takes a snapshot at a clean shutdown. Without this option,
+    /// the member accepts the result of such a replay permanently.
     pub check_replay: bool,
-    /// A learner with the id of a member asks for the vote once that member's disk has been silent for this long. With
-    /// `None`, it waits for an operator.
+    /// A learner with the id of a voter requests that voter's vote once the voter's old data directory has been silent
+    /// for this long. With `None`, the learner waits for an operator.
     pub replace_after: Option<Nanos>,
-    /// Whether the cluster comes from a takeover. While it has one member, that member tells clients all `addresses`.
-    /// Otherwise a client with the old endpoints would take it for a stray cluster.
+    /// Whether the cluster was created by a takeover. While it has one member, that member reports all `addresses` to
+    /// clients. Otherwise a client with the old endpoints would mistake it for an unrelated cluster.
     pub is_successor: bool,
-    /// A node does not open if its state and history take more bytes, because the system would kill it.
+    /// A node does not open if its state and history take more than this many bytes, because the operating system would
+    /// kill it.
     pub opening_bytes_max: u64,
     /// How this node was started. The driver may omit this information. If it is present, other members receive it and
     /// show it to operators.
@@ -141,7 +144,7 @@ pub enum Delegate {
     /// No delegates: the leader sends every batch to all members itself.
     #[default]
     None,
-    /// This many members other than the leader take turns as the delegate.
+    /// This many members other than the leader act as the delegate, in rotation.
     Rotate(u8),
     /// The delegate is the follower that forwarded the requests. The leader runs phase 2 itself for requests from its
     /// own clients.
@@ -151,10 +154,10 @@ pub enum Delegate {
 /// What a follower does with commands and leader reads from its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Participant {
-    /// The follower refuses the request, and names the leader. Clients must be able to reach every member.
+    /// The follower rejects the request, and names the leader. Clients must be able to reach every member.
     Redirect,
-    /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it asks
-    /// the leader for a read index, and replies once it has executed the log up to that index.
+    /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it
+    /// requests a read index from the leader, and replies once it has executed the log up to that index.
     Forward,
     /// Like `Forward`, but the follower also names the leader to a client that keeps sending such requests. The client
     /// moves there if it can.
@@ -271,8 +274,8 @@ impl Options {
 
     /// Whether a request that took this long is reported as slow.
     #[inline]
-    pub fn is_slow(&self, took: Nanos) -> bool {
-        took >= self.slow_request && self.slow_request > Nanos::ZERO
+    pub fn is_slow(&self, duration: Nanos) -> bool {
+        duration >= self.slow_request && self.slow_request > Nanos::ZERO
     }
 
     /// Checks every value against its bounds.
@@ -326,7 +329,7 @@ impl Options {
             ),
         ];
         match rules.into_iter().find(|(_, holds, _)| !holds) {
-            Some((name, _, why)) => Err(OptionError { name, why }),
+            Some((name, _, reason)) => Err(OptionError { name, why: reason }),
             None => Ok(()),
         }
     }
@@ -344,8 +347,8 @@ impl Options {
     /// Checks the values against the cluster-wide configuration.
     pub fn check_for(&self, configuration: &Configuration) -> Result<(), OptionError> {
         if self.heartbeat_for(configuration) != self.heartbeat {
-            let why = "must be short enough to renew a lease before it expires";
-            return Err(OptionError { name: "heartbeat", why });
+            let reason = "must be short enough to renew a lease before it expires";
+            return Err(OptionError { name: "heartbeat", why: reason });
         }
         Ok(())
     }

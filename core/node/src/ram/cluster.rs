@@ -44,10 +44,11 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     /// Whether a `Hello`, the first message on a link, waits in `network` like other messages. If not, it is delivered
     /// immediately, as `Progress` always is.
     pub queues_hellos: bool,
-    /// Keeps timeouts fixed, for a script that wakes each member by hand. Otherwise that looks like a slow processor.
+    /// Whether pings are dropped, which keeps timeouts fixed. For a script that wakes each member by hand, because the
+    /// delays would otherwise look like a slow CPU.
     pub loses_pings: bool,
-    /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join the same turn. A *turn* is
-    /// one iteration of a driver's loop: it feeds the inputs that are ready, and ends with `Input::Wake`.
+    /// Whether [`RamCluster::step`] leaves the loop iteration open, so that further inputs can join it. One iteration
+    /// of a driver's loop feeds the inputs that are ready, and ends with `Input::Wake`.
     pub defers_end_of_iteration: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
@@ -105,8 +106,8 @@ pub struct NodeStep<'a> {
 impl<S: Service> RamCluster<S> {
     /// A bootstrapped cluster of `size` nodes with default settings. Node 0 leads.
     pub fn new(size: u8, service: S) -> Self {
-        let draft = ConfigurationSpec { members: (0..size).map(NodeId).collect(), ..Default::default() };
-        let configuration = Configuration::new(draft).expect("a valid number of members");
+        let spec = ConfigurationSpec { members: (0..size).map(NodeId).collect(), ..Default::default() };
+        let configuration = Configuration::new(spec).expect("a valid number of members");
         let mut cluster = Self::formatted(configuration, Options::default(), service, ());
         cluster.start_all();
         assert!(cluster.elect(NodeId(0)), "a new cluster elects a leader");
@@ -159,8 +160,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Clients.
 
-    /// Executes a write in a new session, and returns the service's reply. Panics if the write is refused or not
-    /// answered.
+    /// Executes a write in a new session, and returns the service's reply. Panics if the write is rejected or gets no
+    /// response.
     pub fn write(&mut self, id: NodeId, payload: Bytes) -> Bytes {
         let session = self.register(id);
         let sequence = Sequence(1);
@@ -172,7 +173,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Opens a session. Panics if the request is refused or not answered.
+    /// Opens a session. Panics if the request is rejected or gets no response.
     pub fn register(&mut self, id: NodeId) -> SessionId {
         match self.request(id, ClientRequest::new(1, Body::Register)) {
             Some(ClientResponse::Registered { session, .. }) => session,
@@ -251,8 +252,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     }
 
     /// Lets time pass. Timers fire, and messages arrive instantly.
-    pub fn run_for(&mut self, span: Nanos) {
-        self.run_while(self.now + span, self.ids(), |cluster| {
+    pub fn run_for(&mut self, duration: Nanos) {
+        self.run_while(self.now + duration, self.ids(), |cluster| {
             cluster.settle();
             true
         });
@@ -302,7 +303,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Single steps. They have no effect on a node that is down.
 
-    /// Feeds one input, and ends the turn unless `defers_end_of_iteration` is set.
+    /// Feeds one input, and ends the loop iteration unless `defers_end_of_iteration` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {
         self.feed(id, input);
         if !self.defers_end_of_iteration {
@@ -310,7 +311,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Ends the current turn, then runs further turns and their disk operations until the node has to wait.
+    /// Ends the current loop iteration, then runs further iterations and their disk operations until the node has to
+    /// wait.
     pub fn finish_iteration(&mut self, id: NodeId) {
         for _ in 0..STEPS_MAX {
             let Some(node) = self.node(id) else { return };
@@ -342,7 +344,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         };
         let is_disk_paused = members[position].is_disk_paused;
         observer.observe(&NodeStep { node: id, outputs, is_disk_paused, reaches: &|to| reaches(members, to) });
-        let mut hellos = VecDeque::new();
+        let mut instant_messages = VecDeque::new();
         let mut has_stopped = false;
         for output in outputs.drain(..) {
             match output {
@@ -353,7 +355,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
                             message,
                             PeerMessage::Progress(_) | PeerMessage::Ping(_) | PeerMessage::Pong { .. }
                         );
-                    let queue = if is_instant { &mut hellos } else { &mut *network };
+                    let queue = if is_instant { &mut instant_messages } else { &mut *network };
                     let receivers: NodeSet = to.iter().filter(|peer| reaches(members, *peer)).collect();
                     // The last receiver gets the message itself, which saves a copy.
                     let copies = core::iter::repeat_n(message, receivers.len());
@@ -368,6 +370,6 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         if has_stopped {
             self.stop(id);
         }
-        hellos.into_iter().for_each(|hello| self.deliver(hello));
+        instant_messages.into_iter().for_each(|envelope| self.deliver(envelope));
     }
 }

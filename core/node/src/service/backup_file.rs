@@ -122,7 +122,7 @@ pub fn utc(unix_ns: u64) -> String {
     format!("{:.0}", UnixTime::from_nanos(unix_ns))
 }
 
-/// The caller brings the hash: a program with TLS has one already.
+/// A SHA-256 hasher. The caller provides the implementation, because a binary with TLS has one already.
 pub trait Sha256: Default {
     fn update(&mut self, bytes: &[u8]);
     fn finish(self) -> Vec<u8>;

@@ -6,7 +6,8 @@
 use super::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 use alloc::vec::Vec;
 
-/// Chooses the parts of a service's snapshot that belong in a backup. It sees them in their order.
+/// Chooses the parts of a service's snapshot that belong in a backup. The parts are passed in the order of the
+/// snapshot.
 pub trait KeptParts {
     fn keeps(&mut self, part: &[u8]) -> bool;
 }
@@ -33,7 +34,7 @@ impl<P: KeptParts> BackupFilter<P> {
     /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.pending.extend_from_slice(bytes);
-        let mut kept = Vec::new();
+        let mut output = Vec::new();
         let mut consumed = 0;
         while let Some((length, rest)) = self.pending[consumed..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
@@ -48,12 +49,12 @@ impl<P: KeptParts> BackupFilter<P> {
                     SnapshotPart::Other => true,
                 };
             if is_kept {
-                kept.extend_from_slice(&self.pending[consumed..consumed + 4 + length]);
+                output.extend_from_slice(&self.pending[consumed..consumed + 4 + length]);
             }
             consumed += 4 + length;
         }
         self.pending.drain(..consumed);
-        Ok(kept)
+        Ok(output)
     }
 
     /// Returns the last bytes of the backup: a part of length 0, which marks the end.

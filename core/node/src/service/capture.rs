@@ -1,5 +1,5 @@
-//! Copy-on-write capture of an ordered map. A *capture* iterates over the map as it was at one moment, while the live
-//! map keeps changing.
+//! Copy-on-write capture of an ordered map. A *capture* iterates over the map as it was at one point in time, while the
+//! live map keeps changing.
 //!
 //! Keys are returned in order. If a key changes before it has been returned, its original value is saved here first.
 //! There is no cost while no capture is running. During a capture, each change costs one look-up, and memory is needed

@@ -1,4 +1,4 @@
-//! The optional features of a [`Service`]. Every method has a default that does without the feature.
+//! The optional features of a [`Service`]. Every method has a default implementation that turns its feature off.
 
 use super::{ApplyContext, ChangeKind, EventCursor, KeyRange, RequestError, Scrubbed, origin::RestoredLeases};
 #[cfg(doc)]
@@ -29,7 +29,7 @@ pub trait Watchable {
         Revision(0)
     }
 
-    /// The keys that a watch covers, or the reason why it is refused. A service without events refuses all watches.
+    /// The keys that a watch covers, or the reason why it is rejected. A service without events rejects all watches.
     fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
         Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
@@ -61,16 +61,17 @@ pub trait Watchable {
     fn scan_changes(&self, _from: Revision, _visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {}
 
     /// Appends the events of a watch, starting at `from`. The revision of `from` is at least
-    /// [`Watchable::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `room` bytes or
-    /// has spent its work budget. Returns the position to resume at. That position is above [`Watchable::revision`]
-    /// if no event is left.
+    /// [`Watchable::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `max_bytes` bytes or
+    /// has spent its work budget. Returns the position to resume at. That position is above [`Watchable::revision`] if
+    /// no event is left.
     ///
     /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
     /// other events.
     ///
-    /// Each watch reads by itself, so the work should follow its events, and not the changes of other keys. The call
-    /// may update an index for that. It must not change the replicated state.
-    fn events(&mut self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
+    /// Each watch reads its events separately, so the work should be proportional to the events of that watch, and not
+    /// to the changes of other keys. The call may update an index for that purpose. It must not change the replicated
+    /// state.
+    fn events(&mut self, _watch: &[u8], from: EventCursor, _max_bytes: usize, _events: &mut Vec<u8>) -> EventCursor {
         from.revision.max(self.revision().next()).into()
     }
 
@@ -84,11 +85,11 @@ pub trait Watchable {
     fn start_restored(&mut self, _first: u64) {}
 }
 
-/// Users, their rights, and the audit log. By default everybody may do everything.
+/// Users, their permissions, and the audit log. By default everybody may do everything.
 pub trait Permissions {
-    /// Checks that `caller` may perform `action`. Called just before a write is executed or a read is answered, and
-    /// before a response to a watch if [`Permissions::auth_status`] has changed. For a write, all replicas must make the
-    /// same decision.
+    /// Checks that `caller` may perform `action`. Called just before a write or a read is executed, and before a
+    /// response to a watch if [`Permissions::auth_status`] has changed. For a write, all replicas must make the same
+    /// decision.
     fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
         Ok(())
     }
@@ -104,7 +105,7 @@ pub trait Permissions {
         UserLimits::default()
     }
 
-    /// The status of authentication. The status must change whenever any caller may have lost a right.
+    /// The status of authentication. The status must change whenever any caller may have lost a permission.
     fn auth_status(&self) -> AuthStatus {
         AuthStatus::default()
     }
@@ -114,8 +115,8 @@ pub trait Permissions {
         None
     }
 
-    /// A short description of a refused action, for the audit log. Must not contain secrets. The action's bytes may
-    /// be malformed.
+    /// A short description of a denied action, for the audit log. Must not contain secrets. The action's bytes may be
+    /// malformed.
     fn summarize(&self, _action: Action<'_>) -> String {
         "a request".to_string()
     }
@@ -140,8 +141,8 @@ pub trait Costs {
     }
 
     /// An upper bound on how long it takes to execute a batch with this log time and these requests, or zero if the
-    /// execution is quick. A member sends nothing while it executes a batch, so its peers do not count silence of
-    /// this length as a failure.
+    /// execution is fast. A member sends nothing while it executes a batch, so its peers do not count silence of this
+    /// length as a failure.
     fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Nanos {
         Nanos::ZERO
     }
@@ -152,7 +153,7 @@ pub trait Costs {
         0
     }
 
-    /// Checks that there is room for a write that has passed [`Service::check`]. The caller is not authorized yet:
+    /// Checks that the quota allows a write that has passed [`Service::check`]. The caller is not authorized yet:
     /// neither the result nor the timing may leak state to an unauthorized caller.
     fn check_quota(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
@@ -194,7 +195,8 @@ pub trait Costs {
     fn free_garbage(&mut self) {}
 }
 
-/// What a service has done. Members may count from different starts, so no reply and no snapshot depends on it.
+/// Counters of a service's activity, for metrics. Members may have started counting at different times, so no reply and
+/// no snapshot may depend on these counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Activity {
     pub granted_leases: u64,
@@ -211,13 +213,13 @@ pub trait Timed {
         None
     }
 
-    /// Called before [`Timed::advance`] if the batch has a time of day. The time may be wrong, and may go back.
-    /// If the clocks may have stepped, `stepped_after` is the log time since the previous batch.
+    /// Called before [`Timed::advance`] if the batch has a time of day. The time may be wrong, and may go back. If the
+    /// clocks may have jumped, `stepped_after` is the log time since the previous batch.
     fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Nanos>) {}
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
-    /// `at.position` is 0, and `at.caller` is anonymous.
-    fn advance(&mut self, _at: &ApplyContext) {}
+    /// `context.position` is 0, and `context.caller` is anonymous.
+    fn advance(&mut self, _context: &ApplyContext) {}
 
     /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty
     /// batches until log time reaches that value.
@@ -225,15 +227,15 @@ pub trait Timed {
         None
     }
 
-    /// The shortest time to live that a write may start or renew; `None` if it sets no expiry. The leader asks when it
-    /// proposes the write, and makes sure that this time counts from the commit. A service that cannot tell before the
-    /// execution returns `assumed`. The request's bytes may be malformed.
+    /// The shortest time to live that a write may start or renew; `None` if it sets no expiry. The leader calls this
+    /// when it proposes the write, and makes sure that the time to live counts from the commit. A service that cannot
+    /// tell before the execution returns `assumed`. The request's bytes may be malformed.
     fn shortest_ttl(&self, _request: &[u8], _assumed: Nanos) -> Option<Nanos> {
         None
     }
 
     /// The earliest expiry later than `after` that an [urgent](Costs::is_urgent) write would postpone. The leader does
-    /// not let log time reach it while the write is queued.
+    /// not let log time reach that expiry while the write is queued.
     fn renewed_expiry(&self, _request: &[u8], _after: Time) -> Option<Time> {
         None
     }
@@ -253,8 +255,8 @@ pub trait Integrity {
         Scrubbed::Intact
     }
 
-    /// Whether a request or a snapshot has met data that does not match its hash. The node then stops without a
-    /// reply, and keeps its log and its previous snapshot.
+    /// Whether the execution of a request or the creation of a snapshot has encountered data that does not match its
+    /// hash. The node then stops without a reply, and keeps its log and its previous snapshot.
     fn is_corrupt(&self) -> bool {
         false
     }

@@ -42,16 +42,16 @@ use crate::{
 use alloc::{string::String, vec::Vec};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of requests passed to [`Costs::prefetch`] at once. That is about as many memory accesses as a
-/// processor can run in parallel.
+/// Maximum number of requests passed to [`Costs::prefetch`] at once. That is about as many memory accesses as a CPU can
+/// run in parallel.
 pub const PREFETCH_MAX: usize = 32;
 
-/// The maximum size in bytes of a reply's brief form (see [`Service::write_reply_summary`]). A session stores a reply
-/// of this size without an allocation.
+/// The maximum size in bytes of a reply's summary (see [`Service::write_reply_summary`]). A session stores a reply of
+/// this size without an allocation.
 pub const REPLY_SUMMARY_MAX: usize = 38;
 
-/// The context in which a request executes: its place in the log, the time and the caller. The context is the same on
-/// every replica.
+/// The context in which a request executes: its position in the log, the time and the caller. The context is the same
+/// on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyContext<'a> {
     /// The index of the request's batch.
@@ -73,7 +73,7 @@ pub enum Access {
     Read,
 }
 
-/// The reason why a service refuses a request before it is proposed.
+/// The reason why a service rejects a request before it is proposed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestError {
     /// The request is malformed, or writes where only reads are allowed.
@@ -94,7 +94,7 @@ pub enum RequestError {
 impl From<RequestError> for Rejection {
     fn from(error: RequestError) -> Rejection {
         match error {
-            RequestError::Invalid(why) => Rejection::Invalid(why),
+            RequestError::Invalid(reason) => Rejection::Invalid(reason),
             RequestError::TooLarge { limit, actual } => Rejection::TooLarge { limit, actual },
             RequestError::Full { limit } => Rejection::Full { limit },
             RequestError::Alarm(kind) => Rejection::Alarm(kind),
@@ -131,7 +131,7 @@ impl From<Revision> for EventCursor {
     }
 }
 
-/// A hash of integers, for fingerprints.
+/// A hash of 64-bit integers, for fingerprints.
 #[inline]
 pub fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(word_bytes(words).as_flattened())
@@ -151,25 +151,26 @@ pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
 /// A replicated service. It must be deterministic, must not panic on any request, and reports errors in its
 /// replies.
 ///
-/// [`Service::apply`] may depend only on the state, on `at` and on the request. Limits that may differ between
-/// nodes belong in [`Service::check`], which only the proposing node calls.
+/// [`Service::apply`] may depend only on the state, on its [`ApplyContext`] and on the request. Limits that may differ
+/// between nodes belong in [`Service::check`], which only the proposing node calls.
 ///
 /// The supertraits are optional features: an empty `impl` leaves one out. Most programs implement the two methods of
 /// `iosdb_typed::StateMachine` instead of this trait.
 pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
+    fn apply(&mut self, context: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
 
-    /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`REPLY_SUMMARY_MAX`] bytes, which is then the reply to every retry of the request. The brief
-    /// form must be accurate, and should include whatever the client cannot obtain by a later read.
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>);
+    /// Called when the reply cache is too full to keep `reply`, the reply to a request that was executed. Appends a
+    /// summary of at most [`REPLY_SUMMARY_MAX`] bytes, which is then the reply to every retry of the request. The
+    /// summary must be accurate, and should include whatever the client cannot obtain by a later read.
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>);
 
     /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
     fn query(&self, request: &[u8], reply: &mut Vec<u8>);
 
-    /// Like [`Service::query`], for a service that reports remaining times. In an idle cluster, the leader's log
-    /// time is minutes ahead of the last batch. A failover may lose that time, so nothing may expire by it.
+    /// Like [`Service::query`], for a service that reports remaining times, such as the TTL of a lease. `leader_time`
+    /// is the leader's current log time, which in an idle cluster may be minutes ahead of the last batch. A failover
+    /// may lose that extra time, so the service must not treat anything as expired because of it.
     fn query_at(&self, _leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
         self.query(request, reply);
     }
@@ -178,19 +179,21 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-    /// What this program can execute. `None` if members never differ in that.
+    /// What this binary can execute. `None` if the binaries of all members always support the same commands.
     fn program(&self) -> Option<BinaryInfo> {
         None
     }
 
-    /// The version of the state, which never decreases. Members refuse a [program](Service::program) with a lower one.
+    /// The version of the state, which never decreases. Members reject links from a [binary](Service::program) with a
+    /// lower version.
     fn version(&self) -> u32 {
         1
     }
 
-    /// For a service with a [program](Service::program): the leader's check that all members can execute a write. A
-    /// member with another program may have [checked](Service::check) it. The error is the reason for the client.
-    fn admit(&self, _request: &[u8], _programs: &MemberBinaries) -> Result<(), String> {
+    /// For a service that implements [`Service::program`]: the leader's check that the binaries of all members can
+    /// execute a write. The write may have been [checked](Service::check) by a member with a different binary. The
+    /// error is the reason that the client receives.
+    fn admit(&self, _request: &[u8], _binaries: &MemberBinaries) -> Result<(), String> {
         Ok(())
     }
 
@@ -223,9 +226,9 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
 
 /// The service without state. It accepts every request, and its replies are empty. For tests of the protocol alone.
 impl Service for () {
-    fn apply(&mut self, _at: &ApplyContext, _request: &[u8], _reply: &mut Vec<u8>) {}
+    fn apply(&mut self, _context: &ApplyContext, _request: &[u8], _reply: &mut Vec<u8>) {}
 
-    fn write_reply_summary(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
+    fn write_reply_summary(&self, _reply: &[u8], _summary: &mut Vec<u8>) {}
 
     fn query(&self, _request: &[u8], _reply: &mut Vec<u8>) {}
 

@@ -10,7 +10,7 @@ use core::ops::Range;
 /// to reach the numbers of the restored cluster.
 pub const RESTORE_GAP: u64 = 1 << 32;
 
-/// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
+/// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound allows for 2^50 more
 /// revisions or ids below 2^53, the limit for exact integers in JSON parsers.
 const PLAUSIBLE_MICROS: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
@@ -55,12 +55,12 @@ impl Origin {
         matches!(self, Origin::Waiting { .. })
     }
 
-    /// The `index` field in the id of a session registered at log index `at`. The field equals `at`, except in a
+    /// The `index` field in the id of a session registered at `log_index`. The field equals `log_index`, except in a
     /// restored cluster.
-    pub(crate) fn session_index(self, at: Index) -> Index {
+    pub(crate) fn session_index(self, log_index: Index) -> Index {
         match self {
-            Origin::Started { index, first } => Index(first + (at.0 - index.0)),
-            Origin::Empty | Origin::Waiting { .. } => at,
+            Origin::Started { index, first } => Index(first + (log_index.0 - index.0)),
+            Origin::Empty | Origin::Waiting { .. } => log_index,
         }
     }
 

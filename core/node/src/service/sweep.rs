@@ -1,11 +1,11 @@
 //! A pass over an ordered map in small steps, while the map keeps changing. Unlike a [capture](super::capture), a sweep
-//! sees each value as it is when its turn comes, and so saves nothing.
+//! sees each value as it is when the sweep reaches it, and so needs no copies.
 
 use crate::service::work::Work;
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
-/// The result of one step of a check of memory. After `Intact`, the next step begins a new pass.
+/// The result of one step of a memory integrity check (a *scrub*). After `Intact`, the next step begins a new pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scrubbed {
     /// The budget is spent.
@@ -14,10 +14,11 @@ pub enum Scrubbed {
     Corrupt,
 }
 
-/// The progress of a pass. It is not part of any state, so all sweeps are equal.
+/// The progress of a pass. It is not part of the replicated state, so all sweeps compare as equal.
 #[derive(Clone, Debug)]
 pub struct Sweep<K> {
-    /// The first and the last key that are still to visit. The last is fixed, so a growing map does not prolong a pass.
+    /// The first and the last key that remain to be visited. The last key is fixed at the start of the pass, so that a
+    /// growing map does not prolong the pass.
     rest: Option<(K, K)>,
 }
 
@@ -45,15 +46,15 @@ impl<K: Ord + Clone> Sweep<K> {
         self.rest.as_ref().is_some_and(|(first, last)| first <= key && key <= last)
     }
 
-    /// Visits rows until `budget` is spent. `check` returns the work that a row took, or `None` if it is corrupt.
+    /// Visits entries until `budget` is spent. `check` returns the work that an entry took, or `None` if it is corrupt.
     pub fn step<V>(
         &mut self,
         map: &BTreeMap<K, V>,
         budget: &mut Work,
         mut check: impl FnMut(&K, &V) -> Option<Work>,
     ) -> Scrubbed {
-        let whole = || map.keys().next().cloned().zip(map.keys().next_back().cloned());
-        let Some((first, last)) = self.rest.take().or_else(whole) else { return Scrubbed::Intact };
+        let whole_range = || map.keys().next().cloned().zip(map.keys().next_back().cloned());
+        let Some((first, last)) = self.rest.take().or_else(whole_range) else { return Scrubbed::Intact };
         for (key, value) in map.range((Bound::Included(first), Bound::Unbounded)).take_while(|(key, _)| **key <= last) {
             if *budget == 0 {
                 self.rest = Some((key.clone(), last.clone()));

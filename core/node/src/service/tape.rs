@@ -19,8 +19,8 @@ impl Service for Tape {
         reply.resize(start + 8 + padding, b'.');
     }
 
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        brief.extend_from_slice(&reply[..8]);
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>) {
+        summary.extend_from_slice(&reply[..8]);
     }
 
     fn query(&self, _: &[u8], reply: &mut Vec<u8>) {

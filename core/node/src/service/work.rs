@@ -1,14 +1,15 @@
-//! The meter for work on the node's thread.
+//! Estimates the CPU time that requests take on the node's thread, in deterministic units of *work*.
 //!
 //! Code charges a [`Meter`] where it visits, searches, copies or sends something. The core has no clock, so each of
-//! these has a fixed price. The readings bound three things:
-//! - **A request.** At its limit, a read ends its page, and a write is refused whole.
-//! - **A batch.** Once a tenant has run up debts, its further requests in the batch are refused as overload.
-//! - **A step.** Batches, reads and watches beyond [`work_per_step`](crate::Limits::work_per_step) wait for the next.
-//!   The gateway limits its own turns, at the same prices.
+//! these operations has a fixed cost. The readings of the meter bound three things:
+//! - **A request.** At its limit, a read ends its page, and a write is rejected as a whole.
+//! - **A batch.** Each request has an allowance of work that depends on its size, and further work is a *debt* of its
+//!   tenant. Once a tenant has too much debt, its further requests in the batch are rejected as overload.
+//! - **A step.** Batches, reads and watches beyond [`work_per_step`](crate::Limits::work_per_step) wait for the next
+//!   step. The gateway uses the same costs to limit the work of its own iterations.
 //!
-//! The first two decide the results of writes. So the prices are part of the replicated behaviour, and what a write is
-//! charged must depend only on the replicated state, never on a cache or on the shape of a tree.
+//! The first two limits decide the results of writes. So the costs are part of the replicated behaviour, and what a
+//! write is charged must depend only on the replicated state, never on a cache or on the shape of a tree.
 
 use crate::{
     caller::fair::{Shares, Tenant},
@@ -19,7 +20,7 @@ use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// An amount of work. One unit takes about a nanosecond.
 pub type Work = u64;
 
-/// Passing an item of an index without reading it.
+/// Stepping over an item of an index without reading it.
 pub const COUNT: Work = 5;
 /// Reading the next item of a list.
 pub const SKIP: Work = 20;
@@ -32,27 +33,30 @@ pub const RESPONSE: Work = 512;
 /// A byte of a response. The driver renders, encrypts and writes it on the same thread.
 const SENT_BYTE: Work = 8;
 
-/// The work that each byte of a request pays for. Queues and batches are limited in bytes, which bounds that work.
+/// The allowance of work for each byte of a request. Queues and batches are limited in bytes, which bounds that work.
 const PAID_BY_BYTE: Work = 32;
+/// The allowance of work that each request has regardless of its size.
 const PAID_BY_REQUEST: Work = 4000;
 
+/// The work of comparing this many bytes.
 #[inline]
 pub const fn comparing(bytes: usize) -> Work {
     bytes as Work / 4
 }
 
-/// Copying, hashing or parsing.
+/// The work of copying, hashing or parsing this many bytes.
 #[inline]
 pub const fn copying(bytes: usize) -> Work {
     bytes as Work
 }
 
+/// The work of sending this many bytes to a client.
 #[inline]
 pub const fn sending(bytes: usize) -> Work {
     bytes as Work * SENT_BYTE
 }
 
-/// The part of `work` that the bytes of its request do not pay for.
+/// The part of `work` that exceeds the allowance of its request.
 #[inline]
 pub const fn unpaid(request: &[u8], work: Work) -> Work {
     work.saturating_sub(PAID_BY_REQUEST + PAID_BY_BYTE * request.len() as Work)
@@ -64,7 +68,7 @@ pub const fn as_bytes(work: Work) -> usize {
     (work / SENT_BYTE) as usize
 }
 
-/// Adds up the work of one thread. Its reading is not part of any state, so all meters are equal.
+/// Adds up the work of one thread. Its reading is not part of the replicated state, so all meters compare as equal.
 #[derive(Debug, Default)]
 pub struct Meter(
     /// Atomic only so that its owner stays `Sync`.
@@ -97,7 +101,8 @@ impl PartialEq for Meter {
 
 impl Eq for Meter {}
 
-/// For a run of requests that cannot be interrupted, the work of each tenant beyond what its bytes have paid for.
+/// The work that each tenant has caused beyond the allowance of its requests, within a sequence of requests that cannot
+/// be interrupted, such as a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Debts {
     limit: usize,
@@ -112,7 +117,8 @@ impl Debts {
 
     #[inline]
     pub(crate) fn charge(&mut self, tenant: impl FnOnce() -> Tenant, request: &[u8], work: Work) {
-        // A lowered limit also lowers what a request pays for. Otherwise small requests could never reach it.
+        // If the simulator has lowered the limit, the allowance of a request is lowered too. Otherwise small requests
+        // could never reach the limit.
         let debt = unpaid(request, work + PAID_BY_REQUEST.saturating_sub(self.limit as Work));
         if debt > 0 {
             let tenant = tenant();
@@ -121,9 +127,10 @@ impl Debts {
         }
     }
 
-    /// Whether the tenant's next request must be refused. The largest debtor does not count against the others.
+    /// Whether the tenant's next request must be rejected: either its own debt has reached the limit, or the total debt
+    /// has, not counting the largest debtor. So a single tenant cannot block the others.
     #[inline]
-    pub(crate) fn bars(&self, tenant: impl FnOnce() -> Tenant) -> bool {
+    pub(crate) fn is_blocked(&self, tenant: impl FnOnce() -> Tenant) -> bool {
         let total = self.shares.total();
         total >= self.limit && self.shares.of(tenant()).max(total - self.largest) >= self.limit
     }
@@ -134,11 +141,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_debtor_bars_only_itself_and_two_bar_everybody() {
+    fn one_debtor_blocks_only_itself_and_two_block_everybody() {
         let mut debts = Debts::new(&Limits::DEFAULT);
         let mut charge = |tenant, request: &[u8]| {
             debts.charge(|| Tenant(tenant), request, 30_000_000);
-            [1, 2, 3].map(|tenant| debts.bars(|| Tenant(tenant)))
+            [1, 2, 3].map(|tenant| debts.is_blocked(|| Tenant(tenant)))
         };
         assert_eq!(charge(1, &[0].repeat(1 << 20)), [false; 3]);
         assert_eq!(charge(1, b""), [true, false, false]);

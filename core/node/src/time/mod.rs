@@ -11,7 +11,7 @@ use core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A moment on the driver's monotonic clock, or a log time, in nanoseconds from an arbitrary start.
+/// A point in time on the driver's monotonic clock, or a log time, in nanoseconds from an arbitrary start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Time(pub u64);
 
@@ -23,7 +23,7 @@ pub struct Nanos(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Expiries {
     pub log_time: Time,
-    /// Nobody waits for the end of a session, so a failover may prolong it.
+    /// The earliest expiry of a session. Nobody waits for a session to expire, so a failover may delay that.
     pub session: Option<Time>,
     pub service: Option<Time>,
 }
@@ -43,10 +43,10 @@ impl Time {
 
     /// The earlier of two optional times; `None` only if both are `None`.
     #[inline]
-    pub fn earlier(one: Option<Time>, other: Option<Time>) -> Option<Time> {
-        match (one, other) {
-            (Some(one), Some(other)) => Some(one.min(other)),
-            (one, other) => one.or(other),
+    pub fn earlier(first: Option<Time>, second: Option<Time>) -> Option<Time> {
+        match (first, second) {
+            (Some(first), Some(second)) => Some(first.min(second)),
+            (first, second) => first.or(second),
         }
     }
 
@@ -64,11 +64,6 @@ impl Nanos {
     pub const FOREVER: Nanos = Nanos(u64::MAX);
 
     #[inline]
-    pub const fn nanos(nanos: u64) -> Nanos {
-        Nanos(nanos)
-    }
-
-    #[inline]
     pub const fn micros(micros: u64) -> Nanos {
         Nanos(micros * 1_000)
     }
@@ -83,7 +78,7 @@ impl Nanos {
         Nanos(secs * 1_000_000_000)
     }
 
-    /// This span multiplied by `factor`, saturating.
+    /// This duration multiplied by `factor`, saturating.
     #[must_use]
     #[inline]
     pub const fn times(self, factor: u64) -> Nanos {
@@ -99,24 +94,24 @@ impl From<Duration> for Nanos {
 }
 
 impl From<Nanos> for Duration {
-    fn from(span: Nanos) -> Duration {
-        Duration::from_nanos(span.0)
+    fn from(nanos: Nanos) -> Duration {
+        Duration::from_nanos(nanos.0)
     }
 }
 
 impl Add<Nanos> for Time {
     type Output = Time;
     #[inline]
-    fn add(self, span: Nanos) -> Time {
-        Time(self.0.saturating_add(span.0))
+    fn add(self, duration: Nanos) -> Time {
+        Time(self.0.saturating_add(duration.0))
     }
 }
 
 impl Sub<Nanos> for Time {
     type Output = Time;
     #[inline]
-    fn sub(self, span: Nanos) -> Time {
-        Time(self.0.saturating_sub(span.0))
+    fn sub(self, duration: Nanos) -> Time {
+        Time(self.0.saturating_sub(duration.0))
     }
 }
 
@@ -180,15 +175,15 @@ mod tests {
 
     #[test]
     fn a_duration_prints_in_the_largest_whole_unit_and_parses_back() {
-        for (span, text) in [
+        for (duration, text) in [
             (Nanos::ZERO, "0s"),
             (Nanos::millis(50), "50ms"),
             (Nanos::millis(2000), "2s"),
-            (Nanos::nanos(1_500), "1500ns"),
+            (Nanos(1_500), "1500ns"),
             (Nanos::micros(7), "7us"),
         ] {
-            assert_eq!(span.to_string(), text);
-            assert_eq!(text.parse(), Ok(span));
+            assert_eq!(duration.to_string(), text);
+            assert_eq!(text.parse(), Ok(duration));
         }
         for bad in ["", "5", "ms", "-1ms", "1.5s", "5m", "99999999999999999999s", "18446744073709551615s"] {
             assert_eq!(bad.parse::<Nanos>(), Err(ParseNanosError), "{bad}");

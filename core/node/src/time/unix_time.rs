@@ -17,7 +17,7 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 
 impl UnixTime {
     pub const UNKNOWN: UnixTime = UnixTime(0);
-    /// A clock that moves by more than this has *stepped*. Smaller errors go unnoticed.
+    /// A clock that jumps by more than this has *stepped*. Smaller errors go unnoticed.
     pub const TOLERANCE: Nanos = Nanos::secs(1);
 
     pub const fn from_nanos(unix_ns: u64) -> Self {
@@ -29,7 +29,7 @@ impl UnixTime {
         self != Self::UNKNOWN
     }
 
-    /// Adds milliseconds. The result is known exactly if this time is.
+    /// Adds `millis`, which may be negative. An unknown time stays unknown, and a known time stays known.
     pub fn shifted(self, millis: i64) -> Self {
         if self.is_known() { Self(self.0.saturating_add_signed(millis).max(1)) } else { self }
     }
@@ -44,25 +44,25 @@ impl UnixTime {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClusterTime {
     pub time: UnixTime,
-    /// Its distance from the member's monotonic clock, in nanoseconds.
+    /// The offset of this time from the member's monotonic clock, in nanoseconds.
     pub offset: i128,
-    /// Whether half of the clocks disagree.
+    /// Whether the two clocks in the middle disagree, so that there is no majority for this time.
     pub is_disputed: bool,
 }
 
 impl Add<Nanos> for UnixTime {
     type Output = UnixTime;
 
-    fn add(self, span: Nanos) -> UnixTime {
-        UnixTime(self.0.saturating_add(Self::from_nanos(span.0).0))
+    fn add(self, duration: Nanos) -> UnixTime {
+        UnixTime(self.0.saturating_add(Self::from_nanos(duration.0).0))
     }
 }
 
 impl Sub<Nanos> for UnixTime {
     type Output = UnixTime;
 
-    fn sub(self, span: Nanos) -> UnixTime {
-        UnixTime(self.0.saturating_sub(Self::from_nanos(span.0).0))
+    fn sub(self, duration: Nanos) -> UnixTime {
+        UnixTime(self.0.saturating_sub(Self::from_nanos(duration.0).0))
     }
 }
 

@@ -90,7 +90,7 @@ pub enum FrameError {
     /// A payload that must be a batch does not decode as one.
     #[error("a payload is not a batch")]
     Batch,
-    /// A [piece](super::Chunk) of a frame with bulk data comes before `Hello`, or the piece's head has an unknown flag
+    /// A [chunk](super::Chunk) of a frame with bulk data comes before `Hello`, or the chunk's head has an unknown flag
     /// or a length over the limit.
     #[error("a piece of bulk data is damaged, or comes before the Hello")]
     Chunk,
@@ -104,11 +104,11 @@ pub enum FrameError {
 
 /// The frame checksum of the concatenated `chunks`: the low half of the 64-bit XXH3.
 pub fn checksum(chunks: &[&[u8]]) -> u32 {
-    if let [piece] = chunks {
-        return xxh3_64(piece) as u32;
+    if let [chunk] = chunks {
+        return xxh3_64(chunk) as u32;
     }
     let mut hasher = Xxh3Default::new();
-    chunks.iter().for_each(|piece| hasher.update(piece));
+    chunks.iter().for_each(|chunk| hasher.update(chunk));
     hasher.digest() as u32
 }
 
@@ -147,12 +147,12 @@ impl Head {
     }
 
     fn decode<M: Framed>(bytes: &[u8; HEAD_LEN], limit: usize) -> Result<Self, FrameError> {
-        let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+        let read_u32 = |offset: usize| u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"));
         check_magic(bytes[0])?;
         if bytes[1] != VERSION {
             return Err(FrameError::Version(bytes[1]));
         }
-        if checksum(&[&bytes[..16]]) != word(16) {
+        if checksum(&[&bytes[..16]]) != read_u32(16) {
             return Err(FrameError::HeadChecksum);
         }
         if bytes[3] != 0 {
@@ -162,7 +162,12 @@ impl Head {
         if kind != M::KIND {
             return Err(FrameError::WrongKind { expected: M::KIND, actual: kind });
         }
-        let head = Head { kind, header_len: word(4) as usize, payload_len: word(8) as usize, body_checksum: word(12) };
+        let head = Head {
+            kind,
+            header_len: read_u32(4) as usize,
+            payload_len: read_u32(8) as usize,
+            body_checksum: read_u32(12),
+        };
         Self::check_lengths::<M>(head.header_len, head.payload_len, limit)?;
         Ok(head)
     }
@@ -259,7 +264,7 @@ impl<M: Framed> Default for FrameReader<M> {
 }
 
 impl<M: Framed> FrameReader<M> {
-    /// A reader for a new link. It refuses frames of more than `limit` bytes.
+    /// A reader for a new link. It rejects frames of more than `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -285,9 +290,9 @@ impl<M: Framed> FrameReader<M> {
         result.inspect_err(|error| self.error = Some(*error))
     }
 
-    /// Gives up the unfinished frame if its header is complete and its payload area has more than `max` bytes. Returns
+    /// Abandons the unfinished frame if its header is complete and its payload area has more than `max` bytes. Returns
     /// the message without its payloads, and how many further bytes of the link the caller must skip. The checksum is
-    /// not verified, so the message is only good for addressing a refusal.
+    /// not verified, so use the message only to address a rejection.
     pub fn abandon_above(&mut self, max: usize) -> Result<Option<(M, usize)>, FrameError> {
         let is_long = |head: &Head| head.payload_len > max && self.header.len() == head.header_len;
         let Some(head) = self.current.filter(is_long) else { return Ok(None) };
@@ -367,8 +372,8 @@ fn take<'a>(bytes: &mut &'a [u8], n: usize) -> &'a [u8] {
     part
 }
 
-/// Makes room for `more` bytes of a payload area of `total` bytes. The capacity grows with the received bytes, by
-/// doubling, and never exceeds `total`.
+/// Reserves capacity for `more` bytes of a payload area of `total` bytes. The capacity grows with the received bytes,
+/// by doubling, and never exceeds `total`.
 fn reserve_payload(buffer: &mut Vec<u8>, more: usize, total: usize) {
     const CAPACITY_MIN: usize = 64 << 10;
     let needed = buffer.len() + more;

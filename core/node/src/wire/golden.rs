@@ -1,5 +1,5 @@
-//! Golden tests of the encoded bytes. A change of these bytes is a change of the format: consecutive versions of the
-//! program can then no longer communicate, and stored frames cannot be read.
+//! Golden tests of the encoded bytes. A change of these bytes is a change of the format: consecutive versions of Ios
+//! can then no longer communicate, and stored frames cannot be read.
 //!
 //! These bytes are frozen, so `UPDATE_EXPECT` does not rewrite them. A new message adds rows, and changes none.
 

@@ -1,18 +1,18 @@
 //! A link between two members: control messages and bulk data share one stream, and control messages have priority.
 //!
-//! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
+//! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *chunks*,
 //! within a [send window](crate::flow_control::send_window). So a heartbeat waits behind at most one send window of
 //! data. Sending that much takes about half a heartbeat interval and half a round trip. This bound holds no matter how
 //! many batches are queued and how large the network's buffers are.
 //!
-//! A piece has this layout:
+//! A chunk has this layout:
 //! ```text
-//! byte  0     0xb6, which distinguishes a piece from a control frame
-//!       1     flags: 1 = asks for an ack, 2 = more bulk data waits at the sender, 4 = is an ack
+//! byte  0     0xb6, which distinguishes a chunk from a control frame
+//!       1     flags: 1 = requests an ack, 2 = more bulk data waits at the sender, 4 = is an ack
 //!       2..6  length, little-endian; in an ack, the low bits of its sender's clock in microseconds
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
-//! A piece has no checksum. Damage to a piece is detected by the checksum of the frame in it.
+//! A chunk has no checksum. Corruption of a chunk is detected by the checksum of the frame in it.
 
 use super::{FrameError, FrameReader, SmallPayloads};
 use crate::{
@@ -30,20 +30,21 @@ const HAS_BACKLOG: u8 = 2;
 const IS_ACK: u8 = 4;
 const CHUNK_HEAD_LEN: usize = 6;
 
-/// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes since its last
-/// ack request.
+/// The maximum size of a chunk in bytes. The sender also requests an ack whenever it has sent this many bytes since its
+/// last ack request.
 const CHUNK_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
 const WINDOW_MAX: u64 = 4 << 20;
 
-/// The answer to a piece that asks for an ack. It goes to the socket at once.
+/// The response to a chunk that requests an ack. It goes to the socket at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkAck {
     micros: u32,
 }
 
 impl ChunkAck {
+    /// The ack for a chunk that arrived at the time `arrived`, by the receiver's clock.
     pub fn new(arrived: Time) -> Self {
         Self { micros: (arrived.0 / Nanos::micros(1).0) as u32 }
     }
@@ -75,20 +76,20 @@ pub struct Outbox<T> {
 /// The next bulk bytes to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk<T> {
-    /// `None` if the piece is empty, and only asks for an ack.
+    /// `None` if the chunk is empty, and only requests an ack.
     pub frame: Option<T>,
-    /// The bytes of the frame in this piece.
+    /// The bytes of the frame in this chunk.
     pub range: Range<usize>,
-    /// Whether this piece completes the frame.
+    /// Whether this chunk completes the frame.
     pub is_last: bool,
     pub wants_ack: bool,
     /// Whether more bulk data waits at the sender. Control messages may overtake that data. The receiver reports a
-    /// piece with this flag as [`Input::Transferring`](crate::interface::Input::Transferring).
+    /// chunk with this flag as [`Input::Transferring`](crate::interface::Input::Transferring).
     pub has_backlog: bool,
 }
 
 impl<T> Chunk<T> {
-    /// The head of the piece, which is sent before the frame's bytes.
+    /// The head of the chunk, which is sent before the frame's bytes.
     pub fn head(&self) -> [u8; CHUNK_HEAD_LEN] {
         let flags = if self.wants_ack { WANTS_ACK } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
         let [a, b, c, d] = (self.range.len() as u32).to_le_bytes();
@@ -131,7 +132,7 @@ impl<T: Clone> Outbox<T> {
         fits
     }
 
-    /// The next piece that the send window permits. After each push and each ack, the driver calls this until it
+    /// The next chunk that the send window permits. After each push and each ack, the driver calls this until it
     /// returns `None`.
     pub fn next(&mut self, now: Time) -> Option<Chunk<T>> {
         let (frame, length) = self.frames.front()?;
@@ -178,13 +179,13 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends a [`ChunkAck`] if
-    /// the piece asks for an ack.
+    /// A chunk has fully arrived. Reported only if one of the flags below is set. The driver sends a [`ChunkAck`] if
+    /// the chunk requests an ack.
     Chunk {
         wants_ack: bool,
         has_backlog: bool,
     },
-    /// The peer has acknowledged a piece. The driver calls [`Outbox::on_ack`].
+    /// The peer has acknowledged a chunk. The driver calls [`Outbox::on_ack`].
     Ack(ChunkAck),
 }
 
@@ -194,10 +195,10 @@ pub enum Received {
 pub struct LinkReader {
     control: FrameReader<PeerMessage>,
     bulk: FrameReader<PeerMessage>,
-    /// The head of the current piece. Its first `head_len` bytes have arrived.
+    /// The head of the current chunk. Its first `head_len` bytes have arrived.
     head: [u8; CHUNK_HEAD_LEN],
     head_len: usize,
-    /// Remaining bytes of the current piece.
+    /// Remaining bytes of the current chunk.
     chunk_bytes_left: usize,
 }
 
@@ -278,10 +279,10 @@ mod tests {
     }
 
     fn drain(outbox: &mut Outbox<Vec<u8>>, now: Time) -> Vec<u8> {
-        let bytes = |piece: Chunk<Vec<u8>>| [&piece.head(), &piece.frame.unwrap_or_default()[piece.range]].concat();
-        let empty = |piece: Chunk<Vec<u8>>| Chunk { range: 0..0, ..piece };
+        let bytes = |chunk: Chunk<Vec<u8>>| [&chunk.head(), &chunk.frame.unwrap_or_default()[chunk.range]].concat();
+        let empty = |chunk: Chunk<Vec<u8>>| Chunk { range: 0..0, ..chunk };
         core::iter::from_fn(|| outbox.next(now))
-            .flat_map(|piece| bytes(if piece.frame.is_some() { piece } else { empty(piece) }))
+            .flat_map(|chunk| bytes(if chunk.frame.is_some() { chunk } else { empty(chunk) }))
             .collect()
     }
 
@@ -317,26 +318,27 @@ mod tests {
         }
     }
 
-    /// Runs a link whose first `senders` ends always have data. Its round trip changes from `millis[0]` to `millis[1]`.
-    /// Returns, for the time after the windows have adapted, the lowest use of a direction in percent, and the longest
-    /// wait of a control frame.
+    /// Simulates a link of `rate` bytes per second, on which one or both endpoints (`senders`) always have data. Its
+    /// round trip changes from `millis[0]` to `millis[1]`. Returns, for the time after the windows have adapted, the
+    /// lowest utilization of a direction in percent, and the longest wait of a control frame.
     fn saturate(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Nanos) {
         let phase = Nanos::millis(40 * millis[0].max(millis[1]).max(100));
         let [changed, adapted, end] = [1, 2, 4].map(|phases| Time::ZERO + phase.times(phases));
         let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
-        // What each end has sent, with its time of arrival: an ack, or else a piece that asks for one.
+        // What each endpoint has sent, with its time of arrival: an ack, or `None` for a chunk that requests one.
         let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<ChunkAck>)>::new());
         let mut now = Time::ZERO;
         let mut idle_at = [Time::ZERO; 2];
-        let mut moved = [0; 2];
-        let mut longest = Nanos::ZERO;
+        let mut sent_bytes = [0; 2];
+        let mut longest_wait = Nanos::ZERO;
         assert!(outboxes.iter_mut().take(senders).all(|outbox| outbox.push((), usize::MAX / 2)));
         while now < end {
             let one_way = Nanos::micros(500 * millis[usize::from(now >= changed)]);
             for side in 0..2 {
-                match wires[1 - side].pop_front_if(|(at, _)| *at <= now) {
+                match wires[1 - side].pop_front_if(|(arrival, _)| *arrival <= now) {
                     Some((_, Some(ack))) => _ = outboxes[side].on_ack(now, ack),
-                    // The clock in the acks wraps around during the run.
+                    // 2^32 microseconds are about 4295 seconds. So with this offset, the clock in the acks wraps around
+                    // during the run.
                     Some((_, None)) => wires[side]
                         .push_back((idle_at[side].max(now) + one_way, Some(ChunkAck::new(now + Nanos::secs(4283))))),
                     None => {}
@@ -345,14 +347,17 @@ mod tests {
                     idle_at[side] = idle_at[side].max(now) + Nanos(Nanos::secs(range.len() as u64).0 / rate);
                     wires[side].extend(wants_ack.then_some((idle_at[side] + one_way, None)));
                     if now >= adapted {
-                        moved[side] += range.len() as u64;
-                        longest = longest.max(idle_at[side].since(now));
+                        sent_bytes[side] += range.len() as u64;
+                        longest_wait = longest_wait.max(idle_at[side].since(now));
                     }
                 }
             }
             now = now.max(wires.iter().filter_map(|wire| Some(wire.front()?.0)).min().unwrap());
         }
-        (100 * moved[0].min(moved[senders - 1]) / (rate * end.since(adapted).0 / Nanos::secs(1).0), longest)
+        (
+            100 * sent_bytes[0].min(sent_bytes[senders - 1]) / (rate * end.since(adapted).0 / Nanos::secs(1).0),
+            longest_wait,
+        )
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! message's fields (the *header*), and a payload area. All integers of the head are little-endian:
 //!
 //! ```text
-//! byte  0      0xb5, so that other protocols, such as HTTP, are refused at the first byte
+//! byte  0      0xb5, so that other protocols, such as HTTP, are rejected at the first byte
 //!       1      version of this layout
 //!       2      kind: 1 peer message, 2 client request, 3 client response
 //!       3      zero
@@ -26,10 +26,10 @@
 //! Every error closes the link. A frame that cannot be decoded is not skipped: versions are negotiated by `Hello`, so
 //! only a broken sender produces such a frame. New variants are only added at the end of a message enum.
 //!
-//! Between members, frames with bulk data travel in pieces: see [`Outbox`].
+//! Between members, frames with bulk data travel in chunks: see [`Outbox`].
 //!
 //! The format deliberately has no compression, no encryption (a driver may run the link over TLS), and no
-//! resynchronisation after damage (the link is reopened instead).
+//! resynchronization after corruption (the link is reopened instead).
 
 mod encoder;
 mod frame;

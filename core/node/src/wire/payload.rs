@@ -56,10 +56,10 @@ impl Framed for ClientRequest {
     const KIND: Kind = Kind::Request;
     /// Fits the largest configurable request (10.5 MiB) plus headers.
     const FRAME_MAX: usize = 169 << 16;
-    /// Room for a configuration change with the longest addresses for 16 members.
+    /// Fits a configuration change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;
-    /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user
-    /// or an address.
+    /// The tag, the name that the client reports for itself, and the body. There is no field in which a client could
+    /// state a user or an address, so it cannot forge them.
     type Header = (u64, String, Body<u32>);
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header {
@@ -76,7 +76,7 @@ impl Framed for ClientRequest {
     }
 }
 
-/// The limits are high: a reply, such as a listing, may be longer than any request, and the text of a refusal is part
+/// The limits are high: a reply, such as a listing, may be longer than any request, and the text of a rejection is part
 /// of the header.
 impl Framed for ClientResponse {
     const KIND: Kind = Kind::Response;
@@ -98,7 +98,7 @@ impl Framed for ClientResponse {
 }
 
 /// Passes `bytes` to the callback `payload`, and returns their length. The cast to `u32` is harmless: the encoder
-/// refuses frames whose lengths do not fit in 32 bits.
+/// rejects frames whose lengths do not fit in 32 bits.
 fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
     payload(bytes);
     Ok(bytes.len() as u32)
@@ -112,7 +112,9 @@ impl<P> PeerMessage<P> {
     ) -> Result<PeerMessage<Q>, E> {
         Ok(match *self {
             PeerMessage::Hello(ref hello) => PeerMessage::Hello(hello.clone()),
-            PeerMessage::Refused { nonce, incarnation, why } => PeerMessage::Refused { nonce, incarnation, why },
+            PeerMessage::Refused { nonce, incarnation, why: reason } => {
+                PeerMessage::Refused { nonce, incarnation, why: reason }
+            }
             PeerMessage::PreVote { view, commit_index } => PeerMessage::PreVote { view, commit_index },
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
                 PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised }

@@ -306,7 +306,7 @@ fn peer_status() -> PeerStatus {
 }
 
 fn membership() -> Membership {
-    let disk = |nonce, commit_index| MembershipEntry {
+    let entry = |nonce, commit_index| MembershipEntry {
         nonce: DataDirectoryId(nonce),
         addresses: addresses(),
         silent: Some(Nanos::millis(3)),
@@ -319,8 +319,8 @@ fn membership() -> Membership {
         in_force: in_force(),
         level: 2,
         versions: Some(crate::Versions { cluster: 2, members: [(NodeId(1), 3)].into() }),
-        voters: [(NodeId(0), disk(8, None))].into(),
-        learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
+        voters: [(NodeId(0), entry(8, None))].into(),
+        learners: [(NodeId(5), entry(4, Some(Index(9))))].into(),
         reservations: [(NodeId(5), reservation())].into(),
         bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DataDirectoryId(6)], genesis: 5 }),
         genesis: ConfigurationSpec::default(),
@@ -358,8 +358,8 @@ fn rejections() -> [Rejection; 20] {
 
 pub(super) fn responses() -> Vec<ClientResponse> {
     let tag = 5;
-    let refused = |rejection| ClientResponse::Rejected { request: RequestKey::Write(SESSION, Sequence(9)), rejection };
-    let mut all = vec![
+    let rejected = |rejection| ClientResponse::Rejected { request: RequestKey::Write(SESSION, Sequence(9)), rejection };
+    let mut responses = vec![
         ClientResponse::Welcome { tag, node: NodeId(0), leader: Some(NodeId(2)) },
         ClientResponse::Registered { tag, session: SESSION, ttl: Nanos::secs(60) },
         ClientResponse::Written {
@@ -372,7 +372,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         ClientResponse::Read { tag, revision: Revision(100), payload: Bytes::from(vec![b'r'; 3000]) },
         ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::NotReady },
     ];
-    all.extend(rejections().map(refused));
+    responses.extend(rejections().map(rejected));
     let status = Status {
         node: NodeId(0),
         incarnation: Incarnation(4),
@@ -394,13 +394,13 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         log_incomplete: true,
         timeout: Nanos::millis(500),
     };
-    all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
+    responses.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
     let node = NodeId(2);
     let cluster = Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 });
     let offer = Some(Box::new(SessionOffer { session: SESSION, ttl: Nanos::secs(60) }));
-    all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into(), offer });
-    all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into(), offer: None });
+    responses.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into(), offer });
+    responses.push(ClientResponse::Members { tag, node, cluster: None, members: [].into(), offer: None });
     let report = Report {
         status,
         client_addresses: members.into(),
@@ -418,14 +418,14 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         host: Host { version: "0.1.0".into(), uptime: Nanos::secs(7), ..Host::default() },
         ..Report::default()
     };
-    all.push(ClientResponse::Report { tag, report: Box::new(report) });
+    responses.push(ClientResponse::Report { tag, report: Box::new(report) });
     let payload = Bytes::from_static(b"events");
-    all.push(ClientResponse::Events { tag, from: Revision(7), next: Revision(101), payload });
+    responses.push(ClientResponse::Events { tag, from: Revision(7), next: Revision(101), payload });
     let snapshot = Some(Box::new(DurableSnapshot { meta: meta(), revision: Revision(100) }));
-    all.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
-    all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
-    all.push(ClientResponse::Membership { tag, membership: Box::new(membership()) });
-    all.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
-    all.push(ClientResponse::ClusterQuery { tag, payload: Bytes::from_static(b"rows") });
-    all
+    responses.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
+    responses.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
+    responses.push(ClientResponse::Membership { tag, membership: Box::new(membership()) });
+    responses.push(ClientResponse::Progress { request: RequestKey::Tag(tag), is_pending: true });
+    responses.push(ClientResponse::ClusterQuery { tag, payload: Bytes::from_static(b"rows") });
+    responses
 }

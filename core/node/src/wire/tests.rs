@@ -117,9 +117,9 @@ fn check_corruption<M: Framed + PartialEq + Debug>(messages: &[M]) {
         if bytes.len() > 20_000 {
             continue;
         }
-        let assert_rejected = |bytes: Vec<u8>, what: &str| {
+        let assert_rejected = |bytes: Vec<u8>, corruption: &str| {
             let result = decode_frame::<M>(&Bytes::from(bytes));
-            assert!(result.is_err(), "{message:?} with {what} became {result:?}");
+            assert!(result.is_err(), "{message:?} with {corruption} became {result:?}");
         };
         for end in 0..bytes.len() {
             assert_rejected(bytes[..end].to_vec(), "its end cut off");
@@ -140,7 +140,7 @@ fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
     check_corruption(&responses());
 }
 
-/// Forges headers with valid checksums. A header that is cut short or extended must be refused, and changing a byte
+/// Forges headers with valid checksums. A header that is cut short or extended must be rejected, and changing a byte
 /// must never cause a panic.
 fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
@@ -164,10 +164,10 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
             let error = decode_frame::<M>(&forge::<M>(header, &payload[..end])).unwrap_err();
             assert_eq!(error, FrameError::PayloadShort { bytes: 1 });
         }
-        for at in 0..header.len() {
+        for offset in 0..header.len() {
             for byte in 0..=255 {
                 let mut header = header.to_vec();
-                header[at] = byte;
+                header[offset] = byte;
                 if let Ok(other) = decode_frame::<M>(&forge::<M>(&header, payload)) {
                     assert_eq!(decode_frame::<M>(&encode(&other)).as_ref(), Ok(&other));
                 }

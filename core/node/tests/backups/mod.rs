@@ -1,4 +1,4 @@
-//! What a member can put into a backup, and the syncs that this costs.
+//! Tests which writes a member's backup includes, and how many extra syncs that costs.
 
 use iosdb_core::{
     Capacity, Configuration, ConfigurationSpec, FileId, Nanos, NodeId, NodeStep, Options, Output, RamCluster, Revision,
@@ -11,7 +11,7 @@ const N0: NodeId = NodeId(0);
 
 type Cluster = RamCluster<Store, Syncs>;
 
-/// The writes to the log of `N0`.
+/// Counts the disk actions on the log segments of `N0`.
 struct Syncs(usize);
 
 impl StepObserver for Syncs {
@@ -25,9 +25,9 @@ impl StepObserver for Syncs {
 }
 
 fn cluster() -> Cluster {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { capacity: Some(Capacity::UNLIMITED), scrub_pause: Nanos::ZERO, ..Options::default() };
-    let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Syncs(0));
+    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), Syncs(0));
     cluster.start_all();
     cluster.run_for(Nanos::secs(2));
     cluster
@@ -61,9 +61,9 @@ fn a_crashed_survivor_has_the_last_write_of_a_quiet_log() {
 
 #[test]
 fn only_the_last_of_many_writes_costs_extra_syncs() {
-    let syncs_in = |cluster: &mut Cluster, span| {
+    let syncs_in = |cluster: &mut Cluster, duration| {
         cluster.observer.0 = 0;
-        cluster.run_for(span);
+        cluster.run_for(duration);
         cluster.observer.0
     };
     let cluster = &mut cluster();

@@ -19,8 +19,8 @@ use iosdb_core::{
 struct Recorder(Vec<String>);
 
 impl Service for Recorder {
-    fn apply(&mut self, at: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
-        self.0.push(at.caller.to_string());
+    fn apply(&mut self, context: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
+        self.0.push(context.caller.to_string());
     }
     fn write_reply_summary(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
@@ -62,9 +62,9 @@ impl Integrity for Recorder {}
 const FOLLOWER: NodeId = NodeId(1);
 
 fn cluster() -> RamCluster<Recorder> {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
-    let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Recorder::default(), ());
+    let mut cluster = RamCluster::formatted(Configuration::new(spec).unwrap(), options, Recorder::default(), ());
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     cluster

@@ -1,4 +1,5 @@
-//! The quota and the history follow the smallest voter. See `core/node/src/configuration/capacity.rs`.
+//! Tests that the cluster's quota and history limit follow the voter with the least capacity. See
+//! `core/node/src/configuration/capacity.rs`.
 
 use iosdb_core::{
     Capacity, Configuration, ConfigurationSpec, Edit, Fault, Nanos, NodeEvent, NodeId, NodeSet, NodeStep, Options,
@@ -17,7 +18,7 @@ type Cluster = RamCluster<Store, Events>;
 
 #[derive(Default)]
 struct Events {
-    /// The entries with capacities that `N0` has executed.
+    /// The number of log entries that change the capacities and that `N0` has executed.
     entries: usize,
     fault: Option<Fault>,
 }
@@ -66,7 +67,7 @@ fn put(cluster: &mut Cluster, bytes: usize) {
     cluster.write(N0, encode_list(&[Operation::put(b"k", &vec![0; bytes])]).into());
 }
 
-/// The error is the text of the leader's refusal.
+/// Requests a membership change with `force`. The error is the text of the leader's rejection.
 fn edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
     let leader = cluster.node(N0).unwrap().status().leader.unwrap();
     let change = Box::new(cluster.node(leader).unwrap().membership().edited(edit).unwrap().unwrap());
@@ -136,7 +137,7 @@ fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     assert!(cluster.node(N3).unwrap().votes());
 }
 
-/// A cluster with 5000 bytes of data, in which `N2` has restarted with room for 2000.
+/// A cluster with 5000 bytes of data, in which `N2` has restarted with a quota of only 1000 bytes (2000 with history).
 fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Cluster {
     let mut cluster = cluster(snapshot_interval);
     put(&mut cluster, 5000);
@@ -150,8 +151,14 @@ fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Clu
     cluster
 }
 
+/// The members that report that their capacity is ignored when the cluster's quota is chosen.
 fn left_out(cluster: &Cluster) -> Vec<NodeId> {
-    cluster.nodes().map(|node| node.report()).filter(|it| it.is_left_out).map(|it| it.status.node).collect()
+    cluster
+        .nodes()
+        .map(|node| node.report())
+        .filter(|report| report.is_left_out)
+        .map(|report| report.status.node)
+        .collect()
 }
 
 #[test]
@@ -185,7 +192,8 @@ fn the_setting_of_a_small_member_counts() {
 
 #[test]
 fn a_small_member_stops_in_time_and_returns_with_its_disk() {
-    let limits: [fn(&mut Options); 2] = [|it| it.memory_bytes_max = 12_000, |it| it.snapshot_bytes_max = 12_000];
+    let limits: [fn(&mut Options); 2] =
+        [|options| options.memory_bytes_max = 12_000, |options| options.snapshot_bytes_max = 12_000];
     for limit in limits {
         let cluster = &mut with_small_member(0, limit);
         assert_eq!(cluster.observer.fault, None);

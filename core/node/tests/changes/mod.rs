@@ -1,7 +1,9 @@
-//! Changes of the configuration that may be unsafe. The simulator's operator asks only for safe ones.
+//! Tests of configuration changes that may be unsafe. The simulator does not cover them, because its operator requests
+//! only safe changes.
 //!
-//! The leader accepts a change if and only if the members that answer contain both quorums of the new configuration.
-//! A new disk must be up to date, and counts only with `force`. A higher level needs every member that stays or runs.
+//! The leader accepts a change if and only if the members that respond contain both quorums of the new configuration. A
+//! joining member must be up to date, and counts only with `force`. A higher feature level must be supported by every
+//! member that stays in the cluster or is still running.
 
 mod reservations;
 
@@ -18,44 +20,45 @@ use iosdb_store::Operation;
 enum State {
     Up,
     Stopped,
-    Cut,
-    /// The others hear it, but it receives nothing and falls behind.
-    Deaf,
+    /// It is running, but partitioned from all others.
+    Partitioned,
+    /// The others receive its messages, but it receives nothing and falls behind.
+    SendOnly,
 }
 use State::*;
 
 #[derive(Clone, Debug)]
 struct Case {
-    /// The first of them leads.
+    /// The states of the members. The first one is the leader.
     members: &'static [State],
-    /// A new disk. It replaces the member with that id, or is added.
+    /// A member that joins with a new data directory. It replaces the member with that id, or is added.
     joins: Option<(u8, State)>,
     removes: Option<u8>,
-    /// A member that is not upgraded. The change raises the level.
+    /// A member that is not upgraded. If this is set, the change raises the feature level.
     older: Option<u8>,
     quorum: QuorumSpec,
     force: bool,
 }
 
-fn of(members: &'static [State]) -> Case {
+fn base_case(members: &'static [State]) -> Case {
     Case { members, joins: None, removes: None, older: None, quorum: QuorumSpec::Majority, force: false }
 }
 
 #[test]
 fn a_change_that_leaves_both_quorums_is_accepted() {
     for case in [
-        of(&[Up]),
-        of(&[Up, Up, Cut]),
-        Case { quorum: QuorumSpec::AllIn, ..of(&[Up; 3]) },
-        Case { quorum: QuorumSpec::OneIn, removes: Some(2), ..of(&[Up, Up, Stopped]) },
-        Case { quorum: QuorumSpec::NonStrictMajority, ..of(&[Up, Up, Up, Cut]) },
-        Case { removes: Some(1), ..of(&[Up; 2]) },
-        Case { joins: Some((3, Up)), removes: Some(1), ..of(&[Up; 3]) },
-        Case { joins: Some((2, Up)), ..of(&[Up, Up, Stopped]) },
-        Case { joins: Some((1, Up)), force: true, ..of(&[Up]) },
-        Case { joins: Some((5, Up)), force: true, ..of(&[Up, Up, Up, Cut, Stopped]) },
-        Case { older: Some(2), removes: Some(2), ..of(&[Up, Up, Stopped]) },
-        Case { older: Some(2), joins: Some((2, Up)), ..of(&[Up, Up, Stopped]) },
+        base_case(&[Up]),
+        base_case(&[Up, Up, Partitioned]),
+        Case { quorum: QuorumSpec::AllIn, ..base_case(&[Up; 3]) },
+        Case { quorum: QuorumSpec::OneIn, removes: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { quorum: QuorumSpec::NonStrictMajority, ..base_case(&[Up, Up, Up, Partitioned]) },
+        Case { removes: Some(1), ..base_case(&[Up; 2]) },
+        Case { joins: Some((3, Up)), removes: Some(1), ..base_case(&[Up; 3]) },
+        Case { joins: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
+        Case { joins: Some((1, Up)), force: true, ..base_case(&[Up]) },
+        Case { joins: Some((5, Up)), force: true, ..base_case(&[Up, Up, Up, Partitioned, Stopped]) },
+        Case { older: Some(2), removes: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { older: Some(2), joins: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
     ] {
         check(&case, true);
     }
@@ -64,15 +67,15 @@ fn a_change_that_leaves_both_quorums_is_accepted() {
 #[test]
 fn a_change_that_could_stop_the_cluster_is_rejected() {
     for case in [
-        Case { quorum: QuorumSpec::AllIn, force: true, ..of(&[Up, Up, Cut]) },
-        Case { quorum: QuorumSpec::OneIn, ..of(&[Up, Up, Stopped]) },
-        Case { removes: Some(1), ..of(&[Up, Up, Stopped]) },
-        Case { joins: Some((1, Up)), ..of(&[Up]) },
-        Case { joins: Some((3, Up)), ..of(&[Up, Up, Cut]) },
-        Case { joins: Some((3, Deaf)), force: true, ..of(&[Up; 3]) },
-        Case { joins: Some((3, Stopped)), force: true, ..of(&[Up; 3]) },
-        Case { older: Some(2), ..of(&[Up, Up, Stopped]) },
-        Case { older: Some(2), removes: Some(2), ..of(&[Up; 3]) },
+        Case { quorum: QuorumSpec::AllIn, force: true, ..base_case(&[Up, Up, Partitioned]) },
+        Case { quorum: QuorumSpec::OneIn, ..base_case(&[Up, Up, Stopped]) },
+        Case { removes: Some(1), ..base_case(&[Up, Up, Stopped]) },
+        Case { joins: Some((1, Up)), ..base_case(&[Up]) },
+        Case { joins: Some((3, Up)), ..base_case(&[Up, Up, Partitioned]) },
+        Case { joins: Some((3, SendOnly)), force: true, ..base_case(&[Up; 3]) },
+        Case { joins: Some((3, Stopped)), force: true, ..base_case(&[Up; 3]) },
+        Case { older: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { older: Some(2), removes: Some(2), ..base_case(&[Up; 3]) },
     ] {
         check(&case, false);
     }
@@ -83,8 +86,8 @@ fn set_state(cluster: &mut Cluster, id: NodeId, state: State) {
     match state {
         Up => {}
         Stopped => cluster.stop(id),
-        Cut => cluster.cuts.extend(others.flat_map(|other| [(id, other), (other, id)])),
-        Deaf => cluster.cuts.extend(others.map(|other| (other, id))),
+        Partitioned => cluster.cuts.extend(others.flat_map(|other| [(id, other), (other, id)])),
+        SendOnly => cluster.cuts.extend(others.map(|other| (other, id))),
     }
 }
 
@@ -108,8 +111,9 @@ fn prepare(case: &Case) -> Cluster {
     cluster
 }
 
-/// A refused change has no effect. An accepted one alters only what was asked for, and may be repeated. As soon as it
-/// is reported as done, the cluster needs no removed disk, and no new one unless it was forced.
+/// Checks that a rejected change has no effect, and that an accepted one alters only what was requested and may be
+/// repeated. As soon as a change is reported as done, the cluster must work without the removed members, and also
+/// without the new ones unless the change was forced.
 fn check(case: &Case, is_safe: bool) {
     println!("{case:?}");
     let cluster = &mut prepare(case);
@@ -129,8 +133,8 @@ fn check(case: &Case, is_safe: bool) {
     };
     let quorum = case.quorum.clone();
     let unchanged = cluster.configuration.spec().clone();
-    let draft = ConfigurationSpec { members: members.iter().collect(), quorum, window: 2, ..unchanged };
-    assert_eq!((change.epoch, &change.draft), (Epoch(1), &draft));
+    let spec = ConfigurationSpec { members: members.iter().collect(), quorum, window: 2, ..unchanged };
+    assert_eq!((change.epoch, &change.draft), (Epoch(1), &spec));
 
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: case.force });
     cluster.step(N0, Input::Client { connection: ConnectionId(1), request: request.clone() });
@@ -150,7 +154,7 @@ fn check(case: &Case, is_safe: bool) {
     write(cluster, Operation::put(b"third", b""));
     if is_safe {
         assert!(matches!(send_request(cluster, request.body), ClientResponse::Done { .. }));
-        assert_eq!(leader(cluster).in_force().draft, draft);
+        assert_eq!(leader(cluster).in_force().draft, spec);
     }
     let leader = leader(cluster);
     assert_eq!((leader.epoch(), leader.report().usage.keys), (Epoch(is_safe.into()), 3));

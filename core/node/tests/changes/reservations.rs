@@ -1,5 +1,6 @@
-//! An operator announces a member, starts it, and promotes it or cancels its reservation, while members restart. As
-//! with etcd's flags, each member is told only its own name and addresses, and must list those of all.
+//! Tests of reservations: an operator announces a member, starts it, and promotes it or cancels its reservation, while
+//! members restart. As with etcd's flags, each member is configured only with its own name and addresses, and must
+//! learn those of all others.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -17,7 +18,7 @@ fn a_learner_with_the_reserved_address_gets_its_vote_despite_restarts() {
 }
 
 #[test]
-fn a_promotion_ends_the_reservation() {
+fn a_promotion_removes_the_reservation() {
     let cluster = &mut reserve_and_join(3, false, true, 20);
     let new = NodeId(3);
     check(cluster, cluster.ids().without(new), true);
@@ -36,7 +37,7 @@ fn a_learner_at_another_address_gets_no_vote_and_stops_when_its_reservation_is_c
     check(cluster, cluster.ids().without(new), false);
 }
 
-/// Some members restart `steps` messages after the learner has started.
+/// Reserves an id for a new member and starts it as a learner. After `steps` more steps, every second member restarts.
 fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) -> Cluster {
     let mut cluster = formatted(size, options());
     let members = cluster.ids();
@@ -44,7 +45,7 @@ fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) 
     restart(&mut cluster, members);
     check(&mut cluster, members, false);
 
-    // A reservation changes no quorum. It outlasts other changes, snapshots and restarts.
+    // A reservation changes no quorum. It survives other changes, snapshots and restarts.
     let reservation = Reservation {
         addresses: peer_addresses(if has_its_address { new } else { NodeId(9) }),
         promotes,
@@ -93,7 +94,7 @@ fn change(cluster: &mut Cluster, edit: &Edit) {
     run_timeouts(cluster, 1);
 }
 
-/// Checks that the cluster takes a write, and that each voter lists these voters.
+/// Checks that the cluster accepts a write, and that each of `voters` lists exactly these voters with their addresses.
 fn check(cluster: &mut Cluster, voters: NodeSet, has_reservation: bool) {
     write(cluster, Operation::put(b"key", b"value"));
     run_timeouts(cluster, 1);

@@ -1,5 +1,6 @@
-//! Questions about past times while clocks are wrong and after their correction. An answer may be refused as
-//! doubtful, but is never wrong. The simulator checks the times in batches under all other faults.
+//! Tests queries for the revision at a past time, while clocks are wrong and after their correction. A query may be
+//! rejected as doubtful, but never gets a wrong reply. The simulator checks the times in batches under all other
+//! faults.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -11,8 +12,10 @@ use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, archive::Bac
 
 const START: Nanos = Nanos::secs(1_900_000_000);
 const STEP: Nanos = Nanos::millis(100);
-/// The time between a write and the moments that are asked for. It exceeds the error that the documentation allows.
+/// The number of `STEP`s between a write and the times that are queried. It exceeds the error that the documentation
+/// allows.
 const MARGIN_STEPS: usize = 12;
+/// In seconds.
 const MONTH: i64 = 30 * 86_400;
 
 struct Clocks {
@@ -36,7 +39,7 @@ impl Clocks {
         UnixTime::from_nanos(START.0 + self.cluster.now.0)
     }
 
-    fn tell_time(&mut self, id: NodeId) {
+    fn set_time_of_day(&mut self, id: NodeId) {
         let error = self.errors[usize::from(id.0)] * 1_000_000_000;
         let unix_ns = (START.0 + self.cluster.now.0).saturating_add_signed(error);
         self.cluster.step(id, Input::TimeOfDay { unix_ns });
@@ -45,13 +48,13 @@ impl Clocks {
     fn restart(&mut self, id: NodeId) {
         self.cluster.stop(id);
         self.cluster.start(id).unwrap();
-        self.tell_time(id);
+        self.set_time_of_day(id);
     }
 
     fn wait(&mut self) {
         for _ in 0..MARGIN_STEPS {
             self.cluster.run_for(STEP);
-            self.cluster.ids().iter().for_each(|id| self.tell_time(id));
+            self.cluster.ids().iter().for_each(|id| self.set_time_of_day(id));
         }
     }
 
@@ -70,7 +73,8 @@ impl Clocks {
             let mut reply = Vec::new();
             leader(&mut self.cluster).service().query(&payload(Operation::RevisionAt { time }), &mut reply);
             match Reply::decode(&reply) {
-                Ok(Reply::Outcomes(it)) if it[..] == [OperationReply::Number(revision.0.cast_signed())] => {}
+                Ok(Reply::Outcomes(outcomes)) if outcomes[..] == [OperationReply::Number(revision.0.cast_signed())] => {
+                }
                 Ok(Reply::Rejected(ExecutionError::DoubtfulTime(_))) if !must_respond => {}
                 reply => panic!("the revision at {time} was {revision}, not {reply:?}"),
             }
@@ -78,7 +82,7 @@ impl Clocks {
     }
 }
 
-/// There are answers if the wrong clocks were a minority, or if no member has restarted meanwhile.
+/// Queries must succeed if the wrong clocks were a minority, or if no member has restarted meanwhile.
 #[test]
 fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
     for case @ (members, wrong, error, restarts) in [

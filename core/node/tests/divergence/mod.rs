@@ -1,4 +1,4 @@
-//! Members whose state is really wrong. In the simulator they only report wrong hashes.
+//! Tests with members whose state has really diverged. In the simulator, members only report wrong hashes.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -12,8 +12,8 @@ const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Nanos::secs(3600) };
 
 fn apply(store: &mut Store, operation: Operation<'_>) {
-    let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
-    store.apply(&at, &payload(operation), &mut Vec::new());
+    let context = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+    store.apply(&context, &payload(operation), &mut Vec::new());
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn states_with_the_same_revision_differ_in_their_fingerprints() {
     }
 }
 
-/// Of two members the leader stops, because nothing shows which state is right.
+/// In a cluster of two, the leader stops, because nothing shows which state is right.
 #[test]
 fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
     for case @ (size, quorum, absent, wrong, stops) in &[
@@ -51,8 +51,9 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
         let configuration =
             Configuration::new(ConfigurationSpec { members, quorum: quorum.clone(), ..Default::default() });
         let options = Options { snapshot_interval: 16, length: 32, ..options() };
-        let cluster = &mut Cluster::formatted(configuration.unwrap(), options, Store::default(), Seen::default());
-        // The wrong member has room for one session only, so it alone refuses a second one.
+        let cluster = &mut Cluster::formatted(configuration.unwrap(), options, Store::default(), Outputs::default());
+        // The member `wrong` has capacity for only one session, so it alone rejects a second one, and its state
+        // diverges.
         let start = |cluster: &mut Cluster, id: u8| {
             cluster.options.limits.sessions = if id == *wrong { 1 } else { 2 };
             cluster.start(NodeId(id)).unwrap();
@@ -69,13 +70,14 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
         assert_eq!(cluster.observer.faults, []);
 
         assert_eq!(leader(cluster).id(), NodeId(0));
-        // No write follows.
+        // Register the second session. The divergence must be detected although no write follows.
         send_request(cluster, Body::Register);
         run_timeouts(cluster, 1);
         let faults = &cluster.observer.faults;
         assert!(matches!(faults[..], [(id, Fault::State { .. })] if id.0 == *stops), "{faults:?}");
-        let accuses = cluster.observer.messages.iter().any(|it| matches!(it, PeerMessage::Diverged { .. }));
-        assert_eq!(accuses, *stops != 0, "a leader with a wrong state tells nobody to stop");
+        let reports_divergence =
+            cluster.observer.messages.iter().any(|message| matches!(message, PeerMessage::Diverged { .. }));
+        assert_eq!(reports_divergence, *stops != 0, "a leader with a wrong state tells nobody to stop");
         audit(cluster);
     }
 }

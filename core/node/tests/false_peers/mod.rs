@@ -1,6 +1,8 @@
-//! No message of a peer, however false, and no old or damaged disk may make a node panic. The node may stop itself.
+//! Tests that no message from a peer, however wrong, and no old or corrupted disk makes a node panic. The node may
+//! halt.
 //!
-//! Each seed runs a busy cluster, and mixes in lies whose values are so near the truth that they pass the first checks.
+//! Each seed runs a busy cluster and mixes in forged messages. Their values are so close to the real ones that they
+//! pass the first checks.
 
 use iosdb_core::{message::*, *};
 use iosdb_store::{Operation, Store, encode};
@@ -21,18 +23,18 @@ fn many_false_messages_cause_no_panic() {
 
 fn check(seeds: Range<u64>) {
     let failed: Vec<u64> =
-        seeds.filter(|seed| catch_unwind(|| run(&mut Dice::seed_from_u64(*seed))).is_err()).collect();
+        seeds.filter(|seed| catch_unwind(|| run(&mut TestRng::seed_from_u64(*seed))).is_err()).collect();
     assert!(failed.is_empty(), "these seeds panic: {failed:?}");
 }
 
-type Dice = ChaCha8Rng;
-type Cluster = RamCluster<Store, Seen>;
+type TestRng = ChaCha8Rng;
+type Cluster = RamCluster<Store, Outputs>;
 
-/// The real messages and proposals so far.
+/// The real messages so far, and the proposals among them.
 #[derive(Clone)]
-struct Seen(Vec<Envelope>, Vec<(View, Index, Batch)>);
+struct Outputs(Vec<Envelope>, Vec<(View, Index, Batch)>);
 
-impl StepObserver for Seen {
+impl StepObserver for Outputs {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             let Output::Send { to, message } = output else { continue };
@@ -44,49 +46,51 @@ impl StepObserver for Seen {
     }
 }
 
-/// One of the last items, or sometimes any.
-fn pick<T: Clone>(dice: &mut Dice, items: &[T]) -> T {
-    let first = if dice.random_ratio(1, 5) { 0 } else { items.len().saturating_sub(12) };
-    items[dice.random_range(first..items.len())].clone()
+/// Picks a random item. Four times out of five it is one of the last 12, so that recent messages are preferred.
+fn pick<T: Clone>(rng: &mut TestRng, items: &[T]) -> T {
+    let first = if rng.random_ratio(1, 5) { 0 } else { items.len().saturating_sub(12) };
+    items[rng.random_range(first..items.len())].clone()
 }
 
-fn near(dice: &mut Dice, value: u64) -> u64 {
-    let close = value.saturating_add_signed(pick(dice, &[-2, -1, 0, 0, 0, 0, 1, 1, 2, 5]));
-    if dice.random_ratio(1, 30) { pick(dice, &[0, u32::MAX.into(), u64::MAX - 1, u64::MAX]) } else { close }
+/// A random number close to `value`, or rarely an extreme one.
+fn near(rng: &mut TestRng, value: u64) -> u64 {
+    let close = value.saturating_add_signed(pick(rng, &[-2, -1, 0, 0, 0, 0, 1, 1, 2, 5]));
+    if rng.random_ratio(1, 30) { pick(rng, &[0, u32::MAX.into(), u64::MAX - 1, u64::MAX]) } else { close }
 }
 
-fn start(dice: &mut Dice) -> Cluster {
-    let members = (0..pick(dice, &[2, 3, 3, 3, 5])).map(NodeId).collect();
-    let quorum = pick(dice, &[QuorumSpec::Majority, QuorumSpec::Majority, QuorumSpec::AllIn, QuorumSpec::OneIn]);
-    let window = pick(dice, &[1, 2, 4, 32]);
-    let lease = pick(dice, &[None, None, "300ms/500ppm".parse().ok()]);
-    let draft = ConfigurationSpec { members, quorum, window, lease, ..Default::default() };
+fn start(rng: &mut TestRng) -> Cluster {
+    let members = (0..pick(rng, &[2, 3, 3, 3, 5])).map(NodeId).collect();
+    let quorum = pick(rng, &[QuorumSpec::Majority, QuorumSpec::Majority, QuorumSpec::AllIn, QuorumSpec::OneIn]);
+    let window = pick(rng, &[1, 2, 4, 32]);
+    let lease = pick(rng, &[None, None, "300ms/500ppm".parse().ok()]);
+    let spec = ConfigurationSpec { members, quorum, window, lease, ..Default::default() };
     let mut options =
         Options { max_batch_bytes: 4 << 10, snapshot_block: 1024, snapshot_growth: 1, ..Options::default() };
-    (options.thrifty, options.explicit_commit, options.participant_read) = dice.random();
-    options.delegate = pick(dice, &[Delegate::None, Delegate::Rotate(2), Delegate::Forwarder]);
-    options.participant = pick(dice, &[Participant::Forward, Participant::Refer]);
-    (options.snapshot_interval, options.length) = pick(dice, &[(2, 1), (6, 3), (1000, 1000)]);
+    (options.thrifty, options.explicit_commit, options.participant_read) = rng.random();
+    options.delegate = pick(rng, &[Delegate::None, Delegate::Rotate(2), Delegate::Forwarder]);
+    options.participant = pick(rng, &[Participant::Forward, Participant::Refer]);
+    (options.snapshot_interval, options.length) = pick(rng, &[(2, 1), (6, 3), (1000, 1000)]);
     options.journal.segment_bytes = 24 << 10;
     options.journal.segment_records = 16;
-    options.limits.promise_entries = pick(dice, &[2, 128]);
+    options.limits.promise_entries = pick(rng, &[2, 128]);
     options.limits.log_gap_entries = 64;
-    options.limits.log_memory_bytes = pick(dice, &[1, 4000, 1 << 20]);
-    let seen = Seen(vec![], vec![(View::ZERO, Index(1), Batch::noop())]);
-    let mut cluster = Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), seen);
+    options.limits.log_memory_bytes = pick(rng, &[1, 4000, 1 << 20]);
+    let seen = Outputs(vec![], vec![(View::ZERO, Index(1), Batch::noop())]);
+    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), seen);
     cluster.start_all();
     cluster.run_for(Nanos::secs(2));
     cluster
 }
 
-fn run(dice: &mut Dice) {
-    let mut cluster = start(dice);
+fn run(rng: &mut TestRng) {
+    let mut cluster = start(rng);
     let leader = cluster.nodes().find_map(Node::leader).unwrap();
     let session = cluster.register(leader);
     let ids: Vec<_> = cluster.ids().iter().collect();
     let mut copies = cluster.members.clone();
-    let has_bad_disks = dice.random_ratio(1, 3);
-    // Lies soon paralyse a cluster. So each spell of them is undone, and only its messages are kept for replays.
+    let has_bad_disks = rng.random_ratio(1, 3);
+    // Forged messages soon stall a cluster. So of every 100 steps, only the last 60 have them, and then the cluster is
+    // reset to its state before those steps. Only the recorded messages are kept, for replays.
     let mut honest = cluster.clone();
     let mut kinds = [0; 3];
     for step in 1..2000 {
@@ -94,63 +98,67 @@ fn run(dice: &mut Dice) {
             0 => cluster.observer = std::mem::replace(&mut cluster, honest.clone()).observer,
             40 => {
                 honest = cluster.clone();
-                kinds = kinds.map(|_| dice.random_range(0..18));
+                kinds = kinds.map(|_| rng.random_range(0..18));
             }
             _ => {}
         }
-        let any = pick(dice, &ids);
-        let owner = cluster.node(any).map(|node| node.status().view.node);
-        let id = owner.filter(|it| ids.contains(it) && dice.random()).unwrap_or(any);
+        let random_id = pick(rng, &ids);
+        let owner = cluster.node(random_id).map(|node| node.status().view.node);
+        let id = owner.filter(|node_id| ids.contains(node_id) && rng.random()).unwrap_or(random_id);
         let Some(node) = cluster.node(id) else {
             _ = cluster.start(id);
             continue;
         };
-        let from = pick(dice, &Vec::from_iter(cluster.ids().without(id).iter()));
-        let lies = step % 100 >= 40;
-        match dice.random_range(0..100) {
+        let from = pick(rng, &Vec::from_iter(cluster.ids().without(id).iter()));
+        let is_forging = step % 100 >= 40;
+        match rng.random_range(0..100) {
             0..20 => {
-                let request = ClientRequest::new(step, request(dice, node, session, step));
+                let request = ClientRequest::new(step, request(rng, node, session, step));
                 cluster.step(id, Input::Client { connection: ConnectionId(1), request });
             }
-            20..32 => cluster.fire_timers(cluster.now + Nanos::millis(pick(dice, &[1, 20, 50, 200])), cluster.ids()),
+            20..32 => cluster.fire_timers(cluster.now + Nanos::millis(pick(rng, &[1, 20, 50, 200])), cluster.ids()),
             32 => cluster.stop(id),
-            33 => cluster.network.retain(|it| it.to != id),
-            34 => cluster.cuts = ids.iter().map(|it| (*it, id)).filter(|_| step % 3 == 0).collect(),
-            35..40 => cluster.member(any).is_disk_paused = dice.random_ratio(1, 6),
-            40..42 => cluster.defers_end_of_iteration = dice.random_ratio(1, 4),
+            33 => cluster.network.retain(|envelope| envelope.to != id),
+            34 => cluster.cuts = ids.iter().map(|sender| (*sender, id)).filter(|_| step % 3 == 0).collect(),
+            35..40 => cluster.member(random_id).is_disk_paused = rng.random_ratio(1, 6),
+            40..42 => cluster.defers_end_of_iteration = rng.random_ratio(1, 4),
             42 if has_bad_disks => {
                 cluster.stop(id);
-                spoil(dice, &mut cluster.member(id).disk, &mut copies[usize::from(id.0)].disk);
+                tamper_with_disk(rng, &mut cluster.member(id).disk, &mut copies[usize::from(id.0)].disk);
             }
-            43..55 if lies => (0..pick(dice, &[1, 1, 4, 30])).for_each(|_| {
+            43..55 if is_forging => (0..pick(rng, &[1, 1, 4, 30])).for_each(|_| {
                 let Some(status) = cluster.node(id).map(Node::status) else { return };
-                cluster.deliver(Envelope { from, to: id, message: invent(dice, &cluster, &kinds, from, &status) });
+                cluster.deliver(Envelope {
+                    from,
+                    to: id,
+                    message: forge_message(rng, &cluster, &kinds, from, &status),
+                });
             }),
-            // Makes a follower a candidate.
-            60..64 if lies => {
+            // A `Transfer` from the leader makes a follower a candidate.
+            60..64 if is_forging => {
                 let view = node.status().view;
                 cluster.deliver(Envelope { from: view.node, to: id, message: PeerMessage::Transfer { view } });
             }
-            55..60 if lies => (0..10).for_each(|_| {
-                let replayed = pick(dice, &cluster.observer.0);
-                cluster.deliver(mutate(dice, replayed));
+            55..60 if is_forging => (0..10).for_each(|_| {
+                let replayed = pick(rng, &cluster.observer.0);
+                cluster.deliver(mutate(rng, replayed));
             }),
-            _ => (0..dice.random_range(1..if lies { 4 } else { 30 })).for_each(|_| {
-                let Some(real) = cluster.network.remove(pick(dice, &[0, 0, 0, 1, 3])) else { return };
-                cluster.deliver(if lies && dice.random_ratio(1, 30) { mutate(dice, real) } else { real });
+            _ => (0..rng.random_range(1..if is_forging { 4 } else { 30 })).for_each(|_| {
+                let Some(real) = cluster.network.remove(pick(rng, &[0, 0, 0, 1, 3])) else { return };
+                cluster.deliver(if is_forging && rng.random_ratio(1, 30) { mutate(rng, real) } else { real });
             }),
         }
     }
 }
 
-fn request(dice: &mut Dice, node: &Node<Store>, session: SessionId, step: u64) -> Body {
-    let mode = pick(dice, &[ReadMode::Leader, ReadMode::Participant, ReadMode::Stale]);
-    let payload = encode(&[Operation::put(b"k", &vec![0; pick(dice, &[1, 1, 1500])])]).unwrap();
+fn request(rng: &mut TestRng, node: &Node<Store>, session: SessionId, step: u64) -> Body {
+    let mode = pick(rng, &[ReadMode::Leader, ReadMode::Participant, ReadMode::Stale]);
+    let payload = encode(&[Operation::put(b"k", &vec![0; pick(rng, &[1, 1, 1500])])]).unwrap();
     let membership = node.membership();
-    let member = NodeSet::only(NodeId(dice.random_range(0..12)));
+    let member = NodeSet::only(NodeId(rng.random_range(0..12)));
     let remove = member.intersection(membership.voters.keys().copied().collect());
-    let edit = Edit { remove, settings: vec![Setting::Window(dice.random_range(1..6))], ..Edit::default() };
-    match (dice.random_range(0..30), membership.edited(&edit)) {
+    let edit = Edit { remove, settings: vec![Setting::Window(rng.random_range(1..6))], ..Edit::default() };
+    match (rng.random_range(0..30), membership.edited(&edit)) {
         (0, Ok(Some(change))) => Admin::ChangeMembers { change: Box::new(change), force: true }.into(),
         (1..3, _) => Admin::Transfer { to: None }.into(),
         (3..12, _) => Body::Read { mode, payload: encode(&[Operation::get(b"k")]).unwrap() },
@@ -164,54 +172,63 @@ fn request(dice: &mut Dice, node: &Node<Store>, session: SessionId, step: u64) -
     }
 }
 
-/// Copies the disk, goes back to the copy, or damages a file.
-fn spoil(dice: &mut Dice, disk: &mut RamDisk, copy: &mut RamDisk) {
-    let (file, size) = pick(dice, &disk.files().unwrap());
-    let writes = vec![(dice.random_range(0..=size), vec![7; pick(dice, &[1, 500, 8000])].into())];
-    match dice.random_range(0..12) {
+/// Saves a copy of the disk, swaps the disk with that copy, or corrupts a file.
+fn tamper_with_disk(rng: &mut TestRng, disk: &mut RamDisk, copy: &mut RamDisk) {
+    let (file, size) = pick(rng, &disk.files().unwrap());
+    let writes = vec![(rng.random_range(0..=size), vec![7; pick(rng, &[1, 500, 8000])].into())];
+    match rng.random_range(0..12) {
         0..3 => copy.clone_from(disk),
         3 => std::mem::swap(disk, copy),
         _ => drop(disk.perform(&DiskAction::Write { file, writes })),
     }
 }
 
-/// Changes one number of the encoded message, if the result is a message again.
-fn mutate(dice: &mut Dice, real: Envelope) -> Envelope {
+/// Changes one number in the encoded message. Keeps the real message if the result does not decode.
+fn mutate(rng: &mut TestRng, real: Envelope) -> Envelope {
     let bytes = postcard::to_allocvec(&real.message).unwrap();
-    let (head, tail) = bytes.split_at(dice.random_range(0..bytes.len().min(100)));
+    let (head, tail) = bytes.split_at(rng.random_range(0..bytes.len().min(100)));
     let Ok((number, tail)) = postcard::take_from_bytes(tail) else { return real };
-    let bytes = [head, &postcard::to_allocvec(&near(dice, number)).unwrap(), tail].concat();
+    let bytes = [head, &postcard::to_allocvec(&near(rng, number)).unwrap(), tail].concat();
     Envelope { message: postcard::from_bytes(&bytes).unwrap_or(real.message), ..real }
 }
 
-/// Makes up a message from the state of its receiver, a real proposal, and the receiver's latest question.
-fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &Status) -> PeerMessage {
+/// Forges a message from the state of its receiver, a real proposal, and the receiver's latest request. `kinds` holds
+/// the numbers of the match arms to choose from.
+fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &Status) -> PeerMessage {
     use PeerMessage as M;
-    let Seen(messages, proposals) = &cluster.observer;
+    let Outputs(messages, proposals) = &cluster.observer;
     let next = to.commit_index.next();
-    let any = pick(dice, proposals);
-    let due = proposals.iter().rfind(|it| it.1 == next).unwrap_or(&proposals[0]);
-    let (old, at, batch) = pick(dice, &[any, due.clone(), (to.view, next, Batch::noop())]);
-    let other = View { round: near(dice, to.view.round), node: from };
-    let [view, promised] = [(); 2].map(|()| pick(dice, &[to.view, to.view, to.view, old, other]));
-    let bases = [(); 3].map(|()| pick(dice, &[at, at, to.commit_index, to.last]));
-    let [index, high, low] = bases.map(|base| Index(near(dice, base.0)));
-    let [compacted_through, lost_through] = [(); 2].map(|()| pick(dice, &[Index(0), Index(0), Index(0), low]));
-    let commit_index = pick(dice, &[Index(0), Index(0), low, low.plus(9)]);
+    let random_proposal = pick(rng, proposals);
+    let next_proposal = proposals.iter().rfind(|proposal| proposal.1 == next).unwrap_or(&proposals[0]);
+    let (proposal_view, proposal_index, batch) =
+        pick(rng, &[random_proposal, next_proposal.clone(), (to.view, next, Batch::noop())]);
+    let other_view = View { round: near(rng, to.view.round), node: from };
+    let [view, promised] = [(); 2].map(|()| pick(rng, &[to.view, to.view, to.view, proposal_view, other_view]));
+    let bases = [(); 3].map(|()| pick(rng, &[proposal_index, proposal_index, to.commit_index, to.last]));
+    let [index, high, low] = bases.map(|base| Index(near(rng, base.0)));
+    let [compacted_through, lost_through] = [(); 2].map(|()| pick(rng, &[Index(0), Index(0), Index(0), low]));
+    let commit_index = pick(rng, &[Index(0), Index(0), low, low.plus(9)]);
     let digest = batch.digest();
     let prefix = Prefix::default();
-    let number = near(dice, 3);
-    let sent = messages.iter().rev().filter(|it| (it.from, it.to) == (to.node, from)).take(8);
-    let is_question = |it: &M| matches!(it, M::Fetch { .. } | M::Prepare { .. } | M::HighWaterAsk { .. });
-    match (pick(dice, kinds), sent.map(|it| &it.message).find(|it| is_question(it)).filter(|_| dice.random())) {
+    let number = near(rng, 3);
+    let sent = messages.iter().rev().filter(|envelope| (envelope.from, envelope.to) == (to.node, from)).take(8);
+    let is_request = |message: &M| matches!(message, M::Fetch { .. } | M::Prepare { .. } | M::HighWaterAsk { .. });
+    match (
+        pick(rng, kinds),
+        sent.map(|envelope| &envelope.message).find(|message| is_request(message)).filter(|_| rng.random()),
+    ) {
         (_, Some(&M::Fetch { nonce, .. })) => {
-            let entries = vec![(index, batch), (high, pick(dice, proposals).2)];
+            let entries = vec![(index, batch), (high, pick(rng, proposals).2)];
             M::Entries { nonce, leading: Some(Box::new((view, low))), entries }
         }
         (_, Some(&M::Prepare { view, from, .. })) => {
-            let (accepted, omitted) = pick(dice, &[(Some((promised, batch)), None), (None, Some((old, digest)))]);
-            let unknown = dice.random_ratio(1, 5).then_some(Unknown { view: other, digest, committed: dice.random() });
-            let (index, end, (committed, certain)) = (index.max(from), index.max(from).plus(number), dice.random());
+            let (accepted, omitted) =
+                pick(rng, &[(Some((promised, batch)), None), (None, Some((proposal_view, digest)))]);
+            let unknown =
+                rng.random_ratio(1, 5).then_some(Unknown { view: other_view, digest, committed: rng.random() });
+            let index = index.max(from);
+            let end = index.plus(number);
+            let (committed, certain) = rng.random();
             let entries = vec![PromiseEntry { index, accepted, omitted, committed, unknown, certain }];
             M::Promise(
                 Promise { view, from, to: end, end, compacted_through, commit_index, lost_through, entries }.into(),
@@ -227,8 +244,8 @@ fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &S
         }
         (8, _) => M::Accepted { view, index, digest, incarnation: Incarnation(1) },
         (9, _) => M::Fetch { nonce: (to.incarnation, 1), from: index, to: high, chunks: number as u8, prefix },
-        (10, _) => pick(dice, &[M::Released { view }, M::SnapshotAsk { above: index }]),
-        (11, _) => pick(dice, &[M::Reject { view, promised }, M::Missing { view, index, attempt: number as u32 }]),
+        (10, _) => pick(rng, &[M::Released { view }, M::SnapshotAsk { above: index }]),
+        (11, _) => pick(rng, &[M::Reject { view, promised }, M::Missing { view, index, attempt: number as u32 }]),
         (12, _) => M::BatchesAsk { view, wanted: vec![(index, digest), (high, digest)] },
         (13..16, _) => M::AcceptDigest(Box::new(AcceptDigest { view, index, digest, commit_index, attempt: 0 })),
         _ => M::Chosen { view, index, digest },

@@ -1,5 +1,5 @@
-//! Tests forwarded writes. A write that was refused must never be executed, so the leader rejects a duplicate of its
-//! message.
+//! Tests forwarded writes. A write that was rejected must never be executed, so the leader must not accept a duplicate
+//! of its message.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -9,7 +9,7 @@ use iosdb_core::{
     service::{Access, ApplyContext, Captured, Costs, Integrity, Permissions, RequestError, Service, Timed, Watchable},
 };
 
-/// Answers the request `long` with a reply that uses up the size limit for all replies of one batch.
+/// Responds to the request `long` with a reply that uses up the size limit for all replies of one batch.
 #[derive(Clone, Debug)]
 struct LongReplyService;
 
@@ -47,7 +47,7 @@ impl Costs for LongReplyService {}
 impl Timed for LongReplyService {}
 impl Integrity for LongReplyService {}
 
-/// Collects the refusals that the client gets, and panics if the second write is executed.
+/// Collects the rejections that the client gets, and panics if the second write is executed.
 struct Rejections(Vec<Rejection>);
 
 impl StepObserver for Rejections {
@@ -68,10 +68,10 @@ impl StepObserver for Rejections {
 
 #[test]
 fn duplicate_of_rejected_write_is_not_executed() {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
-        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));
+        RamCluster::formatted(Configuration::new(spec).unwrap(), options, LongReplyService, Rejections(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     let follower = NodeId(1);
@@ -95,10 +95,10 @@ fn duplicate_of_rejected_write_is_not_executed() {
 
 #[test]
 fn write_at_a_follower_waits_for_no_timer() {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
-        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Rejections(Vec::new()));
+        RamCluster::formatted(Configuration::new(spec).unwrap(), options, LongReplyService, Rejections(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     cluster.run_for(Nanos::secs(1));

@@ -35,13 +35,13 @@ impl Backup {
 /// Copies a snapshot of everything that the node has executed.
 pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let above = cluster.node(id)?.applied();
-    let mut ask = |request: ClientRequest| {
+    let mut send = |request: ClientRequest| {
         cluster.last_response = None;
         cluster.send_request(id, request);
         cluster.last_response.take().ok_or("there is no answer yet")
     };
     let snapshot = loop {
-        match ask(ClientRequest::new(1, Admin::Snapshot { above }))? {
+        match send(ClientRequest::new(1, Admin::Snapshot { above }))? {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => break *snapshot,
             ClientResponse::Snapshot { .. } => {}
             other => return Err(other.to_string()),
@@ -49,7 +49,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     };
     let mut stream = Vec::new();
     for number in 0..snapshot.meta.blocks() {
-        match ask(ClientRequest::new(2, Admin::SnapshotBlock { meta: snapshot.meta, number }))? {
+        match send(ClientRequest::new(2, Admin::SnapshotBlock { meta: snapshot.meta, number }))? {
             ClientResponse::SnapshotBlock { payload, .. } => stream.extend_from_slice(&payload),
             other => return Err(other.to_string()),
         }

@@ -78,52 +78,52 @@ fn default_options() -> Options {
 
 impl Cluster {
     /// Opens the nodes, connects them and bootstraps the cluster. With `hello=manual` it only formats the disks.
-    pub fn new(words: &[&str]) -> Result<Self, String> {
+    pub fn new(settings: &[&str]) -> Result<Self, String> {
         let mut nodes = 3;
         let mut manual_hello = false;
         let mut client = CLIENT;
-        let mut draft = ConfigurationSpec { members: Vec::new(), ..Default::default() };
+        let mut spec = ConfigurationSpec { members: Vec::new(), ..Default::default() };
         let mut options = default_options();
-        for word in words {
-            let (key, value) = word.split_once('=').ok_or(format!("`{word}` is not of the form key=value"))?;
-            let bad = || format!("{key}={value} is not valid");
-            let span = || value.parse::<Nanos>().map_err(|error| error.to_string());
+        for setting in settings {
+            let (key, value) = setting.split_once('=').ok_or(format!("`{setting}` is not of the form key=value"))?;
+            let invalid = || format!("{key}={value} is not valid");
+            let duration = || value.parse::<Nanos>().map_err(|error| error.to_string());
             match key {
-                "nodes" => nodes = value.parse::<u8>().map_err(|_| bad())?,
-                "quorum" => draft.quorum = value.parse::<QuorumSpec>().map_err(|error| error.to_string())?,
-                "window" => draft.window = value.parse().map_err(|_| bad())?,
-                "lease" => draft.lease = Some(value.parse().map_err(|_| bad())?),
-                "ttl" => draft.session_ttl = span()?,
+                "nodes" => nodes = value.parse::<u8>().map_err(|_| invalid())?,
+                "quorum" => spec.quorum = value.parse::<QuorumSpec>().map_err(|error| error.to_string())?,
+                "window" => spec.window = value.parse().map_err(|_| invalid())?,
+                "lease" => spec.lease = Some(value.parse().map_err(|_| invalid())?),
+                "ttl" => spec.session_ttl = duration()?,
                 "explicit_commit" => options.explicit_commit = value == "on",
                 "thrifty" => options.thrifty = value == "on",
                 "delegate" => options.delegate = value.parse()?,
                 "participant" => options.participant = value.parse()?,
                 "participant_read" => options.participant_read = value == "on",
-                "reads_max" => options.reads_max = value.parse().map_err(|_| bad())?,
-                "heartbeat" => options.heartbeat = span()?,
-                "election_timeout" => options.election_timeout = span()?,
-                "slow_request" => options.slow_request = span()?,
-                "queue_max" => options.queue_max = value.parse().map_err(|_| bad())?,
-                "queue_bytes" => options.limits.queue_bytes = value.parse().map_err(|_| bad())?,
-                "withheld_effects" => options.limits.withheld_effects = value.parse().map_err(|_| bad())?,
-                "log_memory_bytes" => options.limits.log_memory_bytes = value.parse().map_err(|_| bad())?,
-                "max_batch" => options.max_batch = value.parse().map_err(|_| bad())?,
-                "batch_interval" => options.batch_interval = span()?,
-                "snapshot_interval" => options.snapshot_interval = value.parse().map_err(|_| bad())?,
-                "snapshot_growth" => options.snapshot_growth = value.parse().map_err(|_| bad())?,
-                "snapshot_block" => options.snapshot_block = value.parse().map_err(|_| bad())?,
-                "length" => options.length = value.parse().map_err(|_| bad())?,
-                "length_bytes" => options.length_bytes = value.parse().map_err(|_| bad())?,
-                "segment_records" => options.journal.segment_records = value.parse().map_err(|_| bad())?,
+                "reads_max" => options.reads_max = value.parse().map_err(|_| invalid())?,
+                "heartbeat" => options.heartbeat = duration()?,
+                "election_timeout" => options.election_timeout = duration()?,
+                "slow_request" => options.slow_request = duration()?,
+                "queue_max" => options.queue_max = value.parse().map_err(|_| invalid())?,
+                "queue_bytes" => options.limits.queue_bytes = value.parse().map_err(|_| invalid())?,
+                "withheld_effects" => options.limits.withheld_effects = value.parse().map_err(|_| invalid())?,
+                "log_memory_bytes" => options.limits.log_memory_bytes = value.parse().map_err(|_| invalid())?,
+                "max_batch" => options.max_batch = value.parse().map_err(|_| invalid())?,
+                "batch_interval" => options.batch_interval = duration()?,
+                "snapshot_interval" => options.snapshot_interval = value.parse().map_err(|_| invalid())?,
+                "snapshot_growth" => options.snapshot_growth = value.parse().map_err(|_| invalid())?,
+                "snapshot_block" => options.snapshot_block = value.parse().map_err(|_| invalid())?,
+                "length" => options.length = value.parse().map_err(|_| invalid())?,
+                "length_bytes" => options.length_bytes = value.parse().map_err(|_| invalid())?,
+                "segment_records" => options.journal.segment_records = value.parse().map_err(|_| invalid())?,
                 "seal" => options.journal.seal = if value == "eager" { Seal::Eager } else { Seal::Lazy },
                 "launch" => options.startup_options = (value == "on").then(Box::default),
                 "hello" => manual_hello = value == "manual",
-                "client" => client = if value == "local" { LOCAL_CLIENT } else { return Err(bad()) },
+                "client" => client = if value == "local" { LOCAL_CLIENT } else { return Err(invalid()) },
                 _ => return Err(format!("a cluster has no `{key}`")),
             }
         }
-        draft.members = (0..nodes).map(NodeId).collect();
-        let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
+        spec.members = (0..nodes).map(NodeId).collect();
+        let configuration = Configuration::new(spec).map_err(|error| error.to_string())?;
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
         ram.queues_hellos = manual_hello;
@@ -231,10 +231,10 @@ impl StepObserver for Transcript {
         for output in step.outputs {
             let text = self.ledger.replace_digests(&output.to_string());
             match output {
-                Output::Event(note) => {
+                Output::Event(event) => {
                     self.lines.push(format!("{id} {text}"));
-                    if let Err(why) = self.ledger.check(id, note) {
-                        self.violation.get_or_insert(why);
+                    if let Err(violation) = self.ledger.check(id, event) {
+                        self.violation.get_or_insert(violation);
                     }
                 }
                 Output::Send { message: PeerMessage::Hello(_), .. } if !self.shows_hellos => {}

@@ -70,36 +70,36 @@ use iosdb_core::{
 use iosdb_store::text;
 
 /// Runs one line of a script: a command, or several joined by `&`. Then checks the invariants.
-pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
-    let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
+pub fn perform(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
+    let joined: Vec<&[&str]> = tokens.split(|token| *token == "&").collect();
     if joined.len() > 1 {
         cluster.defers_end_of_iteration = true;
-        let result = joined.iter().try_for_each(|words| run_command(cluster, words));
+        let result = joined.iter().try_for_each(|tokens| run_command(cluster, tokens));
         cluster.defers_end_of_iteration = false;
         cluster.ids().iter().for_each(|id| cluster.finish_iteration(id));
         result?;
     } else {
-        run_command(cluster, words)?;
+        run_command(cluster, tokens)?;
     }
     cluster.check_invariants()
 }
 
-fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
-    let name = *words.first().ok_or("an empty command")?;
-    let word = |position: usize| words.get(position).copied().ok_or(format!("`{name}` needs more words"));
-    let node = || parse_node(word(1)?);
+fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
+    let name = *tokens.first().ok_or("an empty command")?;
+    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more words"));
+    let node = || parse_node(argument(1)?);
     match name {
         "elect" => elect(cluster, node()?),
         "register" | "keep-alive" | "close" => send_session_request(cluster, name, node()?),
-        "change" if words.get(2) == Some(&"again") => send_last_change(cluster, node()?),
-        "change" => change(cluster, node()?, &words[2..]),
-        "transfer" => transfer_leadership(cluster, node()?, words.get(2).copied()),
-        "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &words[2..], Sequence(0)),
-        "participant" | "stale" => send_read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
-        "pretend" => send_as_read(cluster, node()?, word(2)?, &words[3..].join(" ")),
-        "again" => repeat_write(cluster, node()?, words.get(2).copied()),
-        "fill" => fill(cluster, node()?, number(word(2)?)?),
-        "burst" => burst(cluster, node()?, number(word(2)?)?),
+        "change" if tokens.get(2) == Some(&"again") => send_last_change(cluster, node()?),
+        "change" => change(cluster, node()?, &tokens[2..]),
+        "transfer" => transfer_leadership(cluster, node()?, tokens.get(2).copied()),
+        "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &tokens[2..], Sequence(0)),
+        "participant" | "stale" => send_read(cluster, node()?, name, tokens.get(2..).unwrap_or(&[])),
+        "pretend" => send_as_read(cluster, node()?, argument(2)?, &tokens[3..].join(" ")),
+        "again" => repeat_write(cluster, node()?, tokens.get(2).copied()),
+        "fill" => fill(cluster, node()?, number(argument(2)?)?),
+        "burst" => burst(cluster, node()?, number(argument(2)?)?),
         "full" | "open" => {
             cluster.connection_event(node()?, |connection| Input::FlowControl { connection, open: name == "open" });
             Ok(())
@@ -108,9 +108,9 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.connection_event(node()?, |connection| Input::ClientClosed { connection });
             Ok(())
         }
-        "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &words[1..]),
+        "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &tokens[1..]),
         "inquire" => inquire(cluster, node()?),
-        "transferring" => report_bulk_transfer(cluster, word(1)?),
+        "transferring" => report_bulk_transfer(cluster, argument(1)?),
         "release" => {
             let held = std::mem::take(&mut cluster.held_messages);
             cluster.network.extend(held);
@@ -118,12 +118,12 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "settle" => with_hidden_sends(cluster, |cluster| cluster.settle()),
         "run" => {
-            let span = duration(word(1)?)?;
-            with_hidden_sends(cluster, |cluster| cluster.run_for(span))
+            let run_time = duration(argument(1)?)?;
+            with_hidden_sends(cluster, |cluster| cluster.run_for(run_time))
         }
         "time" => {
-            let until = cluster.now + duration(word(1)?)?;
-            let listed = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
+            let until = cluster.now + duration(argument(1)?)?;
+            let listed = tokens[2..].iter().map(|token| parse_node(token)).collect::<Result<NodeSet, _>>()?;
             let nodes = if listed.is_empty() { cluster.ids() } else { listed };
             cluster.fire_timers(until, nodes);
             Ok(())
@@ -132,15 +132,15 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             let id = node()?;
             if cluster.wake(id) { Ok(()) } else { Err(format!("{id} is down, or has no deadline")) }
         }
-        "cut" => cut(cluster, word(1)?),
+        "cut" => cut(cluster, argument(1)?),
         "heal" => {
             cluster.cuts.clear();
             Ok(())
         }
-        "part" | "join" => set_link(cluster, word(1)?, name == "join"),
+        "part" | "join" => set_link(cluster, argument(1)?, name == "join"),
         "forge" => {
-            let (from, to) = parse_direction(word(1)?)?;
-            let message = forge::message(&words[2..])?;
+            let (from, to) = parse_direction(argument(1)?)?;
+            let message = forge::message(&tokens[2..])?;
             let from = from.ok_or("the sender must be one node")?;
             let to = to.ok_or("the receiver must be one node")?;
             cluster.deliver(Envelope { from, to, message });
@@ -151,32 +151,32 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.show(line);
             Ok(())
         }
-        "expect" => expect(cluster, node()?, &words[2..]),
-        _ => run_machine_command(cluster, name, words),
+        "expect" => expect(cluster, node()?, &tokens[2..]),
+        _ => run_machine_command(cluster, name, tokens),
     }
 }
 
 /// Commands for disks and processes.
-fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
-    let word = |position: usize| words.get(position).copied().ok_or(format!("`{name}` needs more words"));
-    let id = || parse_node(word(1)?);
+fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Result<(), String> {
+    let argument = |position: usize| tokens.get(position).copied().ok_or(format!("`{name}` needs more words"));
+    let id = || parse_node(argument(1)?);
     match name {
         "disk" => {
             let id = id()?;
-            let manual = word(2)? == "manual";
+            let manual = argument(2)? == "manual";
             cluster.member(id)?.is_disk_paused = manual;
             cluster.finish_iteration(id);
             Ok(())
         }
         "sync" => {
             let id = id()?;
-            let count = words.get(2).map_or(Ok(u64::MAX), |count| number(count))?;
+            let count = tokens.get(2).map_or(Ok(u64::MAX), |count| number(count))?;
             let done = (0..count).take_while(|_| cluster.sync(id, None)).count();
             if done == 0 { Err(format!("{id}'s disk has no pending operation")) } else { Ok(()) }
         }
         "fail" => {
             let id = id()?;
-            let error = if words.get(2) == Some(&"full") { DiskError::Full } else { DiskError::Io };
+            let error = if tokens.get(2) == Some(&"full") { DiskError::Full } else { DiskError::Io };
             if cluster.sync(id, Some(error)) { Ok(()) } else { Err(format!("{id}'s disk has no pending operation")) }
         }
         "block" | "unblock" => {
@@ -184,7 +184,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
             Ok(())
         }
         "complete" => {
-            let op = number(word(2)?.trim_start_matches("op"))?;
+            let op = number(argument(2)?.trim_start_matches("op"))?;
             cluster.step(id()?, Input::Disk { op: OpId(op), result: DiskResult::Done });
             Ok(())
         }
@@ -194,7 +194,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
             cluster.stop(id);
             let RamMember { disk, pending, .. } = cluster.member(id)?;
             disk.process_died(pending.drain(..).map(|(_, action)| action));
-            match &words[2..] {
+            match &tokens[2..] {
                 [] => {}
                 ["power"] => disk.power_lost(false),
                 ["power", "torn"] => disk.power_lost(true),
@@ -209,10 +209,10 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         }
         "rot" => {
             let disk = &mut cluster.member(id()?)?.disk;
-            match word(2)? {
-                "identity" => disk.corrupt_identity(number(word(3)?)?),
+            match argument(2)? {
+                "identity" => disk.corrupt_identity(number(argument(3)?)?),
                 "snapshot" => disk.corrupt_snapshot(),
-                index => disk.corrupt_record(Index(number(index)?), word(3)?),
+                index => disk.corrupt_record(Index(number(index)?), argument(3)?),
             }
         }
         "copy" => {
@@ -222,11 +222,11 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         "backup" => backup::back_up(cluster, id()?),
         "restore" => backup::restore(cluster, id()?),
         "time-of-day" => {
-            cluster.step(id()?, Input::TimeOfDay { unix_ns: number(word(2)?)? * 1_000_000_000 });
+            cluster.step(id()?, Input::TimeOfDay { unix_ns: number(argument(2)?)? * 1_000_000_000 });
             Ok(())
         }
         "seal" => recover::seal(cluster, id()?),
-        "recover" => recover::recover(cluster, &words[1..]),
+        "recover" => recover::recover(cluster, &tokens[1..]),
         "put-back" | "wipe" | "replace" => replace_directory(cluster, name, id()?),
         _ => Err(format!("there is no command `{name}`")),
     }
@@ -250,24 +250,24 @@ fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<()
 
 // ---- Parsing of arguments.
 
-pub fn parse_node(word: &str) -> Result<NodeId, String> {
-    let id = word.strip_prefix('n').and_then(|id| id.parse::<u8>().ok());
-    id.map(NodeId).ok_or(format!("`{word}` is not a node"))
+pub fn parse_node(token: &str) -> Result<NodeId, String> {
+    let id = token.strip_prefix('n').and_then(|id| id.parse::<u8>().ok());
+    id.map(NodeId).ok_or(format!("`{token}` is not a node"))
 }
 
-fn number(word: &str) -> Result<u64, String> {
-    word.parse().map_err(|_| format!("`{word}` is not a number"))
+fn number(token: &str) -> Result<u64, String> {
+    token.parse().map_err(|_| format!("`{token}` is not a number"))
 }
 
-fn duration(word: &str) -> Result<Nanos, String> {
-    word.trim_start_matches('+').parse::<Nanos>().map_err(|error| error.to_string())
+fn duration(token: &str) -> Result<Nanos, String> {
+    token.trim_start_matches('+').parse::<Nanos>().map_err(|error| error.to_string())
 }
 
 /// Parses a direction such as `n0>n1`, with `*` for any node.
-fn parse_direction(word: &str) -> Result<(Option<NodeId>, Option<NodeId>), String> {
-    let (from, to) = word.split_once('>').ok_or(format!("`{word}` is not a link between two nodes"))?;
-    let end = |word: &str| if word == "*" { Ok(None) } else { parse_node(word).map(Some) };
-    Ok((end(from)?, end(to)?))
+fn parse_direction(token: &str) -> Result<(Option<NodeId>, Option<NodeId>), String> {
+    let (from, to) = token.split_once('>').ok_or(format!("`{token}` is not a link between two nodes"))?;
+    let endpoint = |token: &str| if token == "*" { Ok(None) } else { parse_node(token).map(Some) };
+    Ok((endpoint(from)?, endpoint(to)?))
 }
 
 // ---- Clients.
@@ -298,28 +298,28 @@ fn transfer_leadership(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> R
 fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
     let mut edit = Edit::default();
     let mut force = false;
-    for word in settings {
-        let bad = || format!("`{word}` has an invalid value");
-        match word.split_once('=') {
+    for argument in settings {
+        let invalid = || format!("`{argument}` has an invalid value");
+        match argument.split_once('=') {
             Some(("window", value)) => edit.settings.push(Setting::Window(number(value)?)),
-            Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| bad())?)),
+            Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| invalid())?)),
             Some(("lease", "off")) => edit.settings.push(Setting::Lease(None)),
-            Some(("lease", value)) => edit.settings.push(Setting::Lease(Some(value.parse().map_err(|_| bad())?))),
+            Some(("lease", value)) => edit.settings.push(Setting::Lease(Some(value.parse().map_err(|_| invalid())?))),
             Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(duration(value)?)),
             Some(("disk", member)) => _ = edit.replace.insert(parse_node(member)?),
             Some(("add", member)) => _ = edit.add.insert(parse_node(member)?),
             Some(("remove", member)) => _ = edit.remove.insert(parse_node(member)?),
-            None if *word == "force" => force = true,
-            _ => return Err(format!("`{word}` is not a known change")),
+            None if *argument == "force" => force = true,
+            _ => return Err(format!("`{argument}` is not a known change")),
         }
     }
     // Scripts test the leader's checks, so the client's checks are skipped.
     let mut membership = cluster.node(id)?.membership();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
-        // This is the nonce that `replace_directory` gives to a new disk.
+        // This is the id that `replace_directory` gives to a new data directory.
         let nonce = DataDirectoryId(u128::from(learner.0) + 101);
-        let disk = MembershipEntry { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
-        membership.learners.insert(learner, disk);
+        let entry = MembershipEntry { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
+        membership.learners.insert(learner, entry);
     }
     let change = match membership.edited(&edit) {
         Err(EditError::Invalid(_)) => {
@@ -340,18 +340,24 @@ fn send_last_change(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 }
 
 /// Sends a command of the store, as a write or as a read through the leader.
-fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], acked: Sequence) -> Result<(), String> {
+fn request(
+    cluster: &mut Cluster,
+    id: NodeId,
+    command: &str,
+    arguments: &[&str],
+    acked: Sequence,
+) -> Result<(), String> {
     cluster.node(id)?;
     let (timeout, arguments) = match arguments.split_last() {
         Some((last, rest)) if last.starts_with("timeout=") => (duration(&last["timeout=".len()..])?, rest),
         _ => (Nanos::FOREVER, arguments),
     };
-    let line = [&[verb], arguments].concat().join(" ");
-    let number_before = |word: &str, unit| word.strip_suffix(unit)?.parse::<usize>().ok();
-    let size = |word: &str| number_before(word, "KiB").map(|size| size << 10).or(number_before(word, "B"));
-    let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size));
+    let line = [&[command], arguments].concat().join(" ");
+    let number_before = |token: &str, unit| token.strip_suffix(unit)?.parse::<usize>().ok();
+    let size = |token: &str| number_before(token, "KiB").map(|size| size << 10).or(number_before(token, "B"));
+    let expand = |token: &str| size(token).map_or(token.to_string(), |size| "v".repeat(size));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
-    let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
+    let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{command}` needs more words"))?;
     cluster.observer.ledger.record_request(&payload, line);
     if access == Access::Read {
         cluster.last_tag += 1;
@@ -370,9 +376,9 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     Ok(())
 }
 
-fn send_read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result<(), String> {
+fn send_read(cluster: &mut Cluster, id: NodeId, mode: &str, tokens: &[&str]) -> Result<(), String> {
     cluster.node(id)?;
-    let line = words.join(" ");
+    let line = tokens.join(" ");
     let (Access::Read, _) = text::parse_line(&line).map_err(|_| format!("`{line}` is not a command"))? else {
         return Err(format!("`{line}` is not a read"));
     };
@@ -400,7 +406,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
     else {
         return Err("there was no write".to_string());
     };
-    let acked = acked.and_then(|word| word.strip_prefix("acked=")).map_or(Ok(0), number)?;
+    let acked = acked.and_then(|token| token.strip_prefix("acked=")).map_or(Ok(0), number)?;
     cluster.send_request(
         id,
         ClientRequest::new(
@@ -427,7 +433,7 @@ fn report_bulk_transfer(cluster: &mut Cluster, link: &str) -> Result<(), String>
     Ok(())
 }
 
-/// Sends many writes. Each acknowledges the earlier ones, so that the session's window has room.
+/// Sends many writes. Each acknowledges the earlier ones, so that the session's window does not fill up.
 fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
     for value in 0..count {
         let acked = Sequence(cluster.observer.sequence);
@@ -451,18 +457,18 @@ fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> R
     Ok(())
 }
 
-/// Runs `deliver`, `drop`, `duplicate` or `hold` on the messages in transit that match `words`.
-fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
-    let (from, to) = parse_direction(words.first().ok_or("the link is missing")?)?;
-    let all = words.last() == Some(&"all");
-    let pattern = &words[1..words.len() - usize::from(all)];
+/// Runs `deliver`, `drop`, `duplicate` or `hold` on the messages in transit that match `tokens`.
+fn handle_envelopes(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Result<(), String> {
+    let (from, to) = parse_direction(tokens.first().ok_or("the link is missing")?)?;
+    let all = tokens.last() == Some(&"all");
+    let pattern = &tokens[1..tokens.len() - usize::from(all)];
     let mut matching = Vec::new();
     for (position, envelope) in cluster.network.iter().enumerate() {
         let link_matches = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
         let text = cluster.observer.ledger.replace_digests(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
         let kind_matches = pattern.first().is_none_or(|kind| shown.first() == Some(kind));
-        if link_matches && kind_matches && pattern.iter().all(|word| shown.contains(word)) {
+        if link_matches && kind_matches && pattern.iter().all(|token| shown.contains(token)) {
             matching.push(position);
         }
     }
@@ -515,8 +521,10 @@ fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
 }
 
 fn set_link(cluster: &mut Cluster, between: &str, up: bool) -> Result<(), String> {
-    let (Some(one), Some(other)) = parse_direction(between)? else { return Err("a link needs two nodes".to_string()) };
-    for (from, to) in [(one, other), (other, one)] {
+    let (Some(first), Some(second)) = parse_direction(between)? else {
+        return Err("a link needs two nodes".to_string());
+    };
+    for (from, to) in [(first, second), (second, first)] {
         if up {
             cluster.cuts.remove(&(from, to));
         } else {
@@ -557,16 +565,16 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
     Ok(line)
 }
 
-fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
+fn expect(cluster: &Cluster, id: NodeId, tokens: &[&str]) -> Result<(), String> {
     let line = status(cluster, id).unwrap_or_else(|error| error);
     let shown: Vec<&str> = line.split_whitespace().collect();
-    for word in words {
-        let is_satisfied = match word.strip_prefix('!') {
+    for token in tokens {
+        let is_satisfied = match token.strip_prefix('!') {
             Some(unwanted) => !shown.contains(&unwanted),
-            None => shown.contains(word),
+            None => shown.contains(token),
         };
         if !is_satisfied {
-            return Err(format!("the status line does not satisfy `{word}`: {line}"));
+            return Err(format!("the status line does not satisfy `{token}`: {line}"));
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ macro_rules! names {
     };
 }
 
-names!(NOTES, NodeEvent {
+names!(EVENTS, NodeEvent {
     Opened { .. }, Bootstrapped { .. }, Verified { .. }, LinkRejected { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
@@ -33,7 +33,7 @@ names!(NOTES, NodeEvent {
     Resized,
     // `scenarios/roles/` has the handovers.
     HandingOver,
-    // Copies of disks need the machines of the simulator.
+    // A quarantine after a copied disk needs the simulator's machines, so the simulator checks it.
     Quarantined
 });
 
@@ -45,12 +45,12 @@ names!(REASONS, Ignored {
 /// The names of the trace events and `Ignored` reasons that no node reports in any script. `text` is the concatenation
 /// of all scripts.
 pub fn missing(text: &str) -> Vec<String> {
-    let notes: Vec<&str> = text
+    let events: Vec<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("    n"))
         .filter_map(|line| Some(line.split_once(' ')?.1))
         .collect();
-    let unseen = |name: &str| !notes.iter().any(|note| *note == name || note.starts_with(&format!("{name} ")));
+    let unseen = |name: &str| !events.iter().any(|event| *event == name || event.starts_with(&format!("{name} ")));
     let reasons = REASONS.iter().map(|reason| format!("Ignored {reason}"));
-    NOTES.iter().map(ToString::to_string).chain(reasons).filter(|name| unseen(name)).collect()
+    EVENTS.iter().map(ToString::to_string).chain(reasons).filter(|name| unseen(name)).collect()
 }

@@ -1,4 +1,4 @@
-//! A simulated disk with a page cache. Scripts can damage the disk's content.
+//! A simulated disk with a page cache. Scripts can corrupt the disk's content.
 
 use iosdb_core::{
     DiskAction, DiskError, DiskResult, FileId, Index, InstantDisk, RamDisk, ReadDisk,

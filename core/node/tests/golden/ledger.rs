@@ -36,7 +36,11 @@ impl Ledger {
                 entries.iter().for_each(|(_, batch)| self.add_name(batch))
             }
             PeerMessage::Promise(promise) => {
-                promise.entries.iter().filter_map(|entry| entry.accepted.as_ref()).for_each(|(_, b)| self.add_name(b));
+                promise
+                    .entries
+                    .iter()
+                    .filter_map(|entry| entry.accepted.as_ref())
+                    .for_each(|(_, batch)| self.add_name(batch));
             }
             _ => {}
         }
@@ -79,11 +83,11 @@ impl Ledger {
         let mut text = text.to_string();
         for (digest, name) in &self.batch_names {
             let digest = digest.to_string();
-            if let Some(at) = text.find(&digest)
-                && text[at + digest.len()..].starts_with('[')
+            if let Some(position) = text.find(&digest)
+                && text[position + digest.len()..].starts_with('[')
             {
-                let count_len = text[at + digest.len()..].find(']').expect("the count has a closing bracket") + 1;
-                let digest_with_count = text[at..at + digest.len() + count_len].to_string();
+                let count_len = text[position + digest.len()..].find(']').expect("the count has a closing bracket") + 1;
+                let digest_with_count = text[position..position + digest.len() + count_len].to_string();
                 text = text.replace(&digest_with_count, name);
             }
             text = text.replace(&digest, name);
@@ -93,14 +97,14 @@ impl Ledger {
         }
         text = text.replace(&Batch::noop().digest().to_string(), "noop");
         match text.find(" state=") {
-            Some(at) => text[..at].to_string(),
+            Some(position) => text[..position].to_string(),
             None => text,
         }
     }
 
     /// Checks that a trace event does not contradict earlier events from any node or incarnation.
-    pub fn check(&mut self, node: NodeId, note: &NodeEvent) -> Result<(), String> {
-        match *note {
+    pub fn check(&mut self, node: NodeId, event: &NodeEvent) -> Result<(), String> {
+        match *event {
             NodeEvent::Proposed { view, index, digest, .. } => {
                 let first = *self.proposed.entry((view, index)).or_insert(digest);
                 if first != digest {
@@ -113,7 +117,7 @@ impl Ledger {
                 let (first, first_node) = *self.chosen.entry(index).or_insert((digest, node));
                 if first != digest {
                     return Err(self.replace_digests(&format!(
-                        "{node} has {digest} at {index}, {first_node} has {first}: {note}"
+                        "{node} has {digest} at {index}, {first_node} has {first}: {event}"
                     )));
                 }
             }

@@ -39,7 +39,7 @@ fn scripts_match_recorded_output() {
         let name = path.file_stem().expect("a script has a name").to_string_lossy().into_owned();
         let outcome = panic::catch_unwind(|| match script::run(&text) {
             Ok(actual) => expect_file![path].assert_eq(&actual),
-            Err(why) => panic!("{name}: {why}"),
+            Err(error) => panic!("{name}: {error}"),
         });
         if outcome.is_err() {
             failed.push(name);
@@ -58,8 +58,8 @@ fn invalid_script_reports_line_and_error() {
         ("Nothing.\n\n> cluster nodes=3\n> expect n0 leader\n", "line 4: the status line does not satisfy"),
         ("> cluster nodes=3\n", "line 1: a script must start with a sentence that describes it"),
     ] {
-        let why = script::run(script).expect_err(script);
-        assert!(why.contains(expected_error), "{script}: {why}");
+        let error = script::run(script).expect_err(script);
+        assert!(error.contains(expected_error), "{script}: {error}");
     }
 }
 

@@ -25,34 +25,34 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Rebuilds the state from the disks of the nodes named in `words`. `lost=n1` declares that the disk of n1 is lost.
+/// Rebuilds the state from the disks of the nodes named in `arguments`. `lost=n1` declares that the disk of n1 is lost.
 /// `accept-loss` accepts a loss although no disk is missing.
-pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
+pub fn recover(cluster: &mut Cluster, arguments: &[&str]) -> Result<(), String> {
     let mut recovery = Recovery::default();
     let mut lost = NodeSet::EMPTY;
-    for word in words.iter().filter(|word| **word != "accept-loss") {
-        if let Some(node) = word.strip_prefix("lost=") {
+    for argument in arguments.iter().filter(|argument| **argument != "accept-loss") {
+        if let Some(node) = argument.strip_prefix("lost=") {
             lost.insert(parse_node(node)?);
             continue;
         }
-        let id = parse_node(word)?;
+        let id = parse_node(argument)?;
         let service = Store::default();
         let disk = &mut cluster.member(id)?.disk.readable_content();
         let survivor = SurvivingDisk::read(&cluster.configuration, &cluster.options, service, disk);
-        if let Err(why) = recovery.add(survivor.map_err(|error| error.to_string())?) {
-            cluster.show(format!("{id} does not count: {why}"));
+        if let Err(reason) = recovery.add(survivor.map_err(|error| error.to_string())?) {
+            cluster.show(format!("{id} does not count: {reason}"));
         }
     }
     execute_and_show(cluster, &mut recovery);
     let missing = recovery.missing();
-    if !lost.is_empty() || words.contains(&"accept-loss") {
+    if !lost.is_empty() || arguments.contains(&"accept-loss") {
         recovery.declare_lost(lost);
         cluster.show(format!("without {lost}:"));
         execute_and_show(cluster, &mut recovery);
     }
     match recovery.finish() {
         Ok((state, history)) => cluster.backup = Some(Backup::from_state(state, &history)),
-        Err(why) => cluster.show(format!("no state: {why}")),
+        Err(reason) => cluster.show(format!("no state: {reason}")),
     }
     if !missing.is_empty() {
         cluster.show(format!("missing: {missing}"));

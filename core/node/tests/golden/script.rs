@@ -17,7 +17,8 @@ pub fn run(text: &str) -> Result<String, String> {
         output.push_str(line);
         output.push('\n');
         let Some(command) = line.strip_prefix("> ") else { continue };
-        let lines = perform(&mut cluster, command).map_err(|why| format!("line {}: {why}\n{output}", position + 1))?;
+        let lines =
+            perform(&mut cluster, command).map_err(|error| format!("line {}: {error}\n{output}", position + 1))?;
         for line in lines {
             output.push_str("    ");
             output.push_str(&line);
@@ -32,16 +33,16 @@ fn perform(cluster: &mut Option<Cluster>, command: &str) -> Result<Vec<String>, 
         Some(command) => (command, true),
         None => (command, false),
     };
-    let words: Vec<&str> = command.split_whitespace().collect();
+    let tokens: Vec<&str> = command.split_whitespace().collect();
     let Some(cluster) = cluster else {
-        if words.first() != Some(&"cluster") {
+        if tokens.first() != Some(&"cluster") {
             return Err("the first command must be `cluster`".to_string());
         }
-        *cluster = Some(Cluster::new(&words[1..])?);
+        *cluster = Some(Cluster::new(&tokens[1..])?);
         return Ok(Vec::new());
     };
-    let result = commands::perform(cluster, &words);
+    let result = commands::perform(cluster, &tokens);
     let lines = cluster.take_lines();
-    result.map_err(|why| format!("{why}\n    {}", lines.join("\n    ")))?;
+    result.map_err(|error| format!("{error}\n    {}", lines.join("\n    ")))?;
     Ok(if quiet { Vec::new() } else { lines })
 }

@@ -1,4 +1,5 @@
-//! A rolling upgrade from this program to a synthetic next release. See `core/node/src/configuration/feature_level.rs`.
+//! Tests a rolling upgrade from this release to a synthetic next one. See
+//! `core/node/src/configuration/feature_level.rs`.
 
 use iosdb_core::{
     Batch, Change, DiskAction, FileId, Input, NEWEST_FEATURE_LEVEL as OLD, Nanos, NodeId, NodeStep, OpenError, Options,
@@ -29,7 +30,7 @@ impl StepObserver for DiskLog {
     }
 }
 
-/// Restarts a member with a program that supports levels up to `level`.
+/// Restarts a member with a binary that supports feature levels up to `level`.
 fn restart(cluster: &mut Cluster, id: NodeId, level: u32) -> Result<(), OpenError> {
     cluster.stop(id);
     cluster.options.level = level;
@@ -43,7 +44,7 @@ fn leader(cluster: &Cluster) -> NodeId {
     cluster.ids().iter().find(leads).unwrap()
 }
 
-/// Asks the leader for a change. The error is the text of its refusal.
+/// Sends a change to the leader. The error is the text of its rejection.
 fn request(cluster: &mut Cluster, change: &Change) -> Result<(), String> {
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     match cluster.request(leader(cluster), request).unwrap() {
@@ -52,8 +53,8 @@ fn request(cluster: &mut Cluster, change: &Change) -> Result<(), String> {
     }
 }
 
-/// If this action writes to the identity file, returns the level that it records. That file holds copies of one record
-/// in fixed-size slots, and the level is the last byte of the record.
+/// If this action writes to the identity file, returns the feature level that it records. That file holds copies of one
+/// record in fixed-size slots, and the feature level is the last byte of the record.
 fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;
@@ -61,7 +62,8 @@ fn level_of(action: &DiskAction) -> Option<u32> {
     Some(slot[16 + length - 1].into())
 }
 
-fn logs(action: &DiskAction, batch: &Batch) -> bool {
+/// Whether `action` writes `batch` to the log.
+fn writes_to_log(action: &DiskAction, batch: &Batch) -> bool {
     let DiskAction::Write { file: FileId::Segment(_), writes } = action else { return false };
     writes.iter().any(|(_, bytes)| bytes.windows(batch.bytes().len()).any(|part| part == batch.bytes()))
 }
@@ -78,7 +80,7 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     let change = Change { level: NEW, ..membership.as_change() };
     let batch = Batch::change(&change);
 
-    // An old program does not accept the change, and a leader does not propose it while any member is old.
+    // An old binary does not accept the change, and a leader does not propose it while any member is old.
     let view = status.view;
     let index = status.commit_index.next();
     let commit_index = status.commit_index;
@@ -86,21 +88,23 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     cluster.step(N1, Input::Peer { from: N0, message });
     for (id, level, old) in [(N1, NEW, N0), (N0, NEW, N2), (N1, OLD, N1), (N2, NEW, N1)] {
         restart(cluster, id, level).unwrap();
-        let why = request(cluster, &change).unwrap_err();
-        assert!(why.contains(&format!("{old} runs a version that is too old")), "{why}");
+        let reason = request(cluster, &change).unwrap_err();
+        assert!(reason.contains(&format!("{old} runs a version that is too old")), "{reason}");
     }
     restart(cluster, N1, NEW).unwrap();
-    assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch) || level_of(action) == Some(NEW)));
+    assert!(!cluster.observer.0.iter().any(|action| writes_to_log(action, &batch) || level_of(action) == Some(NEW)));
 
-    // The identity file is updated in two halves. Both record the new level before the change is written to the log.
+    // The identity file is updated in two halves. Both record the new feature level before the change is written to the
+    // log.
     request(cluster, &change).unwrap();
     cluster.run_for(Nanos::secs(2));
     let written = &cluster.observer.0;
-    let at = written.iter().position(|action| logs(action, &batch)).expect("the change is written");
-    assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
+    let position = written.iter().position(|action| writes_to_log(action, &batch)).expect("the change is written");
+    assert_eq!(written[..position].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
     assert_eq!(restart(cluster, N1, OLD), Err(OpenError::FeatureLevel(NEW)));
 
-    // With an empty disk, an old program gets no link. A new one gets the level with a snapshot.
+    // On an empty disk, an old binary gets no link to the leader. A new binary learns the feature level from a
+    // snapshot.
     cluster.run_for(Nanos::secs(2));
     (0..400).for_each(|_| _ = cluster.register(leader(cluster)));
     cluster.observer.0.clear();
@@ -110,6 +114,6 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
         assert_eq!(cluster.node(N0).unwrap().is_linked(N1), level == NEW);
     }
     assert_eq!(cluster.node(N1).unwrap().membership().level, NEW);
-    assert!(!cluster.observer.0.iter().any(|action| logs(action, &batch)));
+    assert!(!cluster.observer.0.iter().any(|action| writes_to_log(action, &batch)));
     assert_eq!(restart(cluster, N1, OLD), Err(OpenError::FeatureLevel(NEW)));
 }

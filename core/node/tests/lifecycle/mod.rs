@@ -1,4 +1,5 @@
-//! What a member believes of other clusters. Each case changes one fact of a caller that would be believed.
+//! Tests when a handshake from another cluster makes a member quarantine itself. Each test starts with a handshake that
+//! does, and then changes one fact at a time so that it no longer does.
 
 use iosdb_core::{
     Addresses, ClusterId, DataDirectoryId, Nanos, NodeId, RamCluster, UnixTime,
@@ -10,8 +11,9 @@ use iosdb_store::Store;
 const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);
 
+/// An incoming handshake, and the circumstances in which the member receives it.
 #[derive(Clone)]
-struct Call {
+struct IncomingHandshake {
     metadata: Metadata,
     other: Handshake,
     dialed: Option<&'static str>,
@@ -19,13 +21,13 @@ struct Call {
     now: UnixTime,
 }
 
-type Change = (&'static str, fn(&mut Call));
+type Change = (&'static str, fn(&mut IncomingHandshake));
 
 fn addresses(id: NodeId) -> Addresses {
     Addresses { peer: Some(format!("{id}:1")), name: Some(id.to_string()), ..Addresses::default() }
 }
 
-fn cluster_and_call(size: u8) -> (RamCluster<Store>, Call) {
+fn cluster_and_call(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
     let mut cluster = RamCluster::new(size, Store::default());
     cluster.options.addresses = cluster.ids().iter().map(|id| (id, addresses(id))).collect();
     cluster.stop(N0);
@@ -43,16 +45,17 @@ fn cluster_and_call(size: u8) -> (RamCluster<Store>, Call) {
         expected: Some((N0, DataDirectoryId(99), addresses(N0))),
         ..Handshake::default()
     };
-    (cluster, Call { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
+    (cluster, IncomingHandshake { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
 }
 
-fn quarantines(cluster: &RamCluster<Store>, call: &Call) -> bool {
+fn quarantines(cluster: &RamCluster<Store>, call: &IncomingHandshake) -> bool {
     let mut gate = Gate::new(call.metadata.clone());
     assert!(!gate.admits(cluster.node(N0).unwrap(), call.now, &call.other, call.dialed, &|_| call.is_certified));
     gate.metadata.quarantine.is_some()
 }
 
-fn assert_needs_all(cluster: &RamCluster<Store>, call: &Call, changes: &[Change]) {
+/// Asserts that `call` causes a quarantine, and that each of `changes` alone prevents it.
+fn assert_needs_all(cluster: &RamCluster<Store>, call: &IncomingHandshake, changes: &[Change]) {
     assert!(quarantines(cluster, call));
     let common: [Change; 3] = [
         ("another host's certificate", |call| call.is_certified = false),
@@ -107,7 +110,7 @@ fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
 
 #[test]
 fn a_few_foreign_members_are_reported_for_a_minute() {
-    let (cluster, Call { metadata, other, now, .. }) = cluster_and_call(3);
+    let (cluster, IncomingHandshake { metadata, other, now, .. }) = cluster_and_call(3);
     let mut gate = Gate::new(metadata);
     let node = cluster.node(N0).unwrap();
     for id in (1..=9).map(NodeId) {

@@ -1,4 +1,4 @@
-//! Orders of events that are too rare for random runs.
+//! Tests orderings of events that are too rare for random runs.
 
 use iosdb_core::{message::*, *};
 use iosdb_store::{Operation, Store, encode};
@@ -7,8 +7,8 @@ const IDS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 /// Three members with a window of two. The first one leads.
 fn start(options: Options) -> RamCluster<Store> {
-    let draft = ConfigurationSpec { members: IDS.to_vec(), window: 2, ..Default::default() };
-    let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), ());
+    let spec = ConfigurationSpec { members: IDS.to_vec(), window: 2, ..Default::default() };
+    let mut cluster = RamCluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), ());
     cluster.start_all();
     assert!(cluster.elect(IDS[0]));
     cluster.register(IDS[0]);
@@ -33,10 +33,10 @@ fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
     let mut cluster = start(Options { participant_read: true, limits, ..Options::default() });
     change_window(&mut cluster);
     // Only the `Prepare` of the next epoch tells `new` that its last batch is chosen.
-    while let Some(it) = cluster.network.pop_front() {
+    while let Some(envelope) = cluster.network.pop_front() {
         use PeerMessage::{Accept, Accepted, Prepare};
-        if it.to != other && matches!(it.message, Accept { .. } | Accepted { .. } | Prepare { .. }) {
-            cluster.deliver(it);
+        if envelope.to != other && matches!(envelope.message, Accept { .. } | Accepted { .. } | Prepare { .. }) {
+            cluster.deliver(envelope);
         }
     }
     cluster.stop(old);
@@ -55,15 +55,16 @@ fn a_forked_snapshot_undoes_the_end_of_an_epoch() {
     let mut before = start(Options { snapshot_interval: 2, snapshot_growth: 1, ..Options::default() });
     let mut fork = before.clone();
     (0..20).for_each(|_| _ = fork.register(leader));
-    let mut answer = |message| {
+    let mut respond = |message| {
         fork.deliver(Envelope { from: to, to: from, message });
         fork.network.pop_back().unwrap()
     };
-    before.deliver(answer(PeerMessage::SnapshotAsk { above: Index(1) }));
-    let chunk = answer(before.network.pop_back().unwrap().message);
+    before.deliver(respond(PeerMessage::SnapshotAsk { above: Index(1) }));
+    let chunk = respond(before.network.pop_back().unwrap().message);
     before.member(to).is_disk_paused = true;
     before.deliver(chunk);
-    // The epoch ends after each disk operation of the snapshot in turn.
+    // Try each interleaving: the epoch changes after the first disk operation of the snapshot, after the second, and so
+    // on.
     while let Some(input) = before.perform_disk(to) {
         let mut cluster = before.clone();
         change_window(&mut cluster);

@@ -1,4 +1,4 @@
-//! Starts of a program that executes the log differently than the previous one.
+//! Tests starting a binary that executes the log differently than the previous binary did.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -20,13 +20,13 @@ fn with_history(members: u8, options: Options) -> Cluster {
     cluster
 }
 
-/// The changed program has room for one session only.
-fn change_program(cluster: &mut Cluster) {
+/// Simulates a changed binary: it allows only one session, so it executes the second registration differently.
+fn simulate_changed_binary(cluster: &mut Cluster) {
     cluster.options.limits.sessions = 1;
 }
 
 #[test]
-fn a_changed_replay_is_rejected_and_leaves_no_mark() {
+fn a_changed_replay_is_rejected_and_leaves_the_disk_unchanged() {
     let mut spilling = options();
     spilling.limits.log_memory_bytes = 1;
     for options in [options(), spilling] {
@@ -35,7 +35,7 @@ fn a_changed_replay_is_rejected_and_leaves_no_mark() {
         let hash = leader(cluster).status().state_hash;
         for id in cluster.ids().iter() {
             cluster.stop(id);
-            change_program(cluster);
+            simulate_changed_binary(cluster);
             assert!(matches!(cluster.start(id), Err(OpenError::ReplayDiffers(_))));
         }
         cluster.options = unchanged;
@@ -47,7 +47,7 @@ fn a_changed_replay_is_rejected_and_leaves_no_mark() {
 #[test]
 fn a_start_without_the_check_accepts_the_change_for_good() {
     let cluster = &mut with_history(1, options());
-    change_program(cluster);
+    simulate_changed_binary(cluster);
     for check_replay in [false, true] {
         cluster.stop(N0);
         cluster.options.check_replay = check_replay;
@@ -95,7 +95,7 @@ fn a_recovery_checks_its_replay_too() {
         recovery.finish().err()
     };
     assert_eq!(recover(cluster), None);
-    change_program(cluster);
+    simulate_changed_binary(cluster);
     assert!(matches!(recover(cluster), Some(RecoveryError::ReplayDiffers(_))));
     cluster.options.check_replay = false;
     assert_eq!(recover(cluster), None);

@@ -1,4 +1,5 @@
-//! Requests to a cluster without faults. No request is repeated here, so no retry hides a slow or missing answer.
+//! Tests requests to a cluster without faults. No request is repeated here, so no retry hides a slow or missing
+//! response.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -116,7 +117,7 @@ fn an_idle_cluster_sends_only_heartbeats_and_log_time() {
         let needless = sent.iter().find(|message| match message {
             Heartbeat { .. } | HeartbeatAck { .. } | Delegate { .. } => false,
             Accept { .. } | Accepted { .. } | Chosen { .. } => false,
-            // Each acceptance is followed by one report to the witnesses.
+            // After each acceptance, a member reports its progress once, so that its peers have evidence of it.
             Progress(_) => !has_accepted,
             _ => true,
         });

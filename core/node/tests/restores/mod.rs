@@ -1,5 +1,5 @@
-//! What a restored cluster shows to the clients of the old one (`docs/operations/backup.md`). The store's tests and the
-//! golden scripts cover the numbers of repeated restores, wrong clocks and different backups.
+//! Tests what a restored cluster shows to the clients of the old one (`docs/operations/backup.md`). The store's tests
+//! and the golden scripts cover the revisions after repeated restores, with wrong clocks and with different backups.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -21,7 +21,7 @@ fn user(name: &str) -> Caller {
     Caller::ANONYMOUS.with_user(name).unwrap()
 }
 
-/// Has users, a key with a lease, an empty lease of `ada`, history and an alarm.
+/// A cluster with users, a key with a lease, a lease of `ada` without keys, history and an alarm.
 fn old_cluster() -> Cluster {
     let mut cluster = started(1, options());
     let users = [ROOT, "ada", "bob"].map(|name| AuthRequest::AddUser { name, password: Some(name) });
@@ -48,7 +48,8 @@ fn restored(old: &mut Cluster) -> Cluster {
     let mut cluster = formatted(3, options());
     for id in cluster.ids().iter() {
         let disk = Restoration::new(id, &cluster.configuration, backup.clone(), RestoredLeases::Keep, id.0.into());
-        // A view of the old cluster would stop log time in the rare case that the new cluster has the same one.
+        // The timestamp filter must be reset. If it kept a view of the old cluster, log time would stop in the rare
+        // case that the new cluster has the same view.
         assert_eq!(disk.as_ref().unwrap().state().timestamp_filter(), TimestampFilter::ZERO);
         cluster.replace_disk(id, disk.unwrap());
         cluster.start(id).unwrap();
@@ -64,18 +65,22 @@ fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
     let old = &mut old_cluster();
     let new = &mut restored(old);
     let contents = |store: &Store| {
-        let keys =
-            store.iter().map(|it| (it.value.to_vec(), it.metadata.created, it.metadata.modified, it.metadata.version));
+        let keys = store
+            .iter()
+            .map(|pair| (pair.value.to_vec(), pair.metadata.created, pair.metadata.modified, pair.metadata.version));
         let may_revoke = |lease, name| {
             store.authorize(user(name).borrowed(), Action::Request(&payload(Operation::Revoke { lease }))).is_ok()
         };
-        (Vec::from_iter(keys), Vec::from_iter(store.leases().map(|it| ["ada", "bob"].map(|name| may_revoke(it, name)))))
+        (
+            Vec::from_iter(keys),
+            Vec::from_iter(store.leases().map(|lease| ["ada", "bob"].map(|name| may_revoke(lease, name)))),
+        )
     };
     let expected = contents(leader(old).service());
     assert_eq!(expected.1, [[false, false], [true, false]]);
     assert_eq!(contents(leader(new).service()), expected);
 
-    // The alarm would refuse this write. The leases begin anew, and still expire.
+    // The alarm would reject this write. The leases restart with their full time to live, and still expire.
     write(new, Operation::put(b"key", b"new"));
     new.run_for(Nanos::secs(8));
     assert_eq!(leader(new).service().leases().count(), 2);
@@ -92,7 +97,7 @@ fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let (session, _) = old.observer.session.unwrap();
     assert!(leader(new).status().cluster.is_some_and(|id| Some(id) != status.cluster));
     assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
-    // A new session comes first, so that a reused id would show.
+    // Open a new session first, so that the test would notice if it reused the id of the old one.
     let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
     let ClientResponse::Written { payload, .. } = send_request(new, read) else { panic!("a read is refused") };
     assert!(matches!(Reply::decode(&payload), Ok(Reply::Rejected(ExecutionError::Compacted(_)))));

@@ -9,6 +9,7 @@ use iosdb_core::{
 };
 use iosdb_store::{Operation, Store};
 
+/// A disk that remembers earlier versions of its identity file.
 #[derive(Default)]
 struct VersionedDisk {
     now: RamDisk,
@@ -56,9 +57,9 @@ fn with_identity(disk: &RamDisk, image: &[u8]) -> RamDisk {
     disk
 }
 
-/// Returns the cluster, and its identity before a restart. If the last write is large, it is not sealed, and an empty
-/// segment follows it.
-fn written(seal: Seal, snapshot_interval: u64, sizes: &[usize]) -> (Cluster<VersionedDisk>, Vec<u8>) {
+/// Runs a single member that writes values of these `sizes`. Returns the cluster, and its identity file from before a
+/// restart. If the last write is large, it is not sealed, and an empty segment follows it.
+fn cluster_with_writes(seal: Seal, snapshot_interval: u64, sizes: &[usize]) -> (Cluster<VersionedDisk>, Vec<u8>) {
     let mut cluster: Cluster<VersionedDisk> = formatted(1, Options { snapshot_interval, ..options() });
     cluster.options.journal.seal = seal;
     cluster.start_all();
@@ -78,7 +79,7 @@ fn open(cluster: &Cluster<VersionedDisk>, disk: &mut RamDisk) -> Result<Journal,
 
 #[test]
 fn fsck_finds_corrupted_copies_of_headers_and_nothing_on_an_intact_disk() {
-    let (mut cluster, _) = written(Seal::Lazy, 0, &[500, 40_000, 40_000]);
+    let (mut cluster, _) = cluster_with_writes(Seal::Lazy, 0, &[500, 40_000, 40_000]);
     let disk = &mut cluster.member(N0).disk.now.clone();
     let corruption = |disk: &mut RamDisk| {
         let segments = open(&cluster, disk).unwrap().segments_with_corrupted_copies(disk);
@@ -102,7 +103,7 @@ fn a_disk_without_its_current_identity_does_not_start_but_yields_every_write() {
         (Seal::Lazy, 3, &[40_000, 1, 40_000, 500, 40_000]),
         (Seal::Eager, 8, &[500, 40_000, 40_000, 1, 1, 500, 40_000, 1]),
     ] {
-        let (mut cluster, old) = written(seal, snapshot_interval, sizes);
+        let (mut cluster, old) = cluster_with_writes(seal, snapshot_interval, sizes);
         let VersionedDisk { now, outdated, .. } = std::mem::take(&mut cluster.member(N0).disk);
         assert!(outdated.into_iter().all(|mut disk| open(&cluster, &mut disk).is_err()));
         let mut removed = now.clone();

@@ -1,5 +1,5 @@
-//! All members of an idle cluster are damaged at once, which the simulator's fault budget does not allow. Afterwards
-//! each disk must be intact, and the members must restart together with all data.
+//! Tests the scrubber. All members of an idle cluster are corrupted at once, which the simulator's fault budget does
+//! not allow. Afterwards each disk must be intact, and the members must restart together with all data.
 
 use crate::fixture::*;
 use iosdb_core::{
@@ -10,10 +10,11 @@ use iosdb_core::{
 use iosdb_store::{MemoryPart, Operation, auth::AuthRequest};
 
 const PAUSE: Nanos = Nanos::millis(10);
-/// The minute that is promised for a small store, in pauses of the default length.
+/// The scrubber must check a small store within a minute, which is this many pauses of the default length.
 const PAUSES_MAX: u64 = 600;
 
-fn survives(members: u8, seal: Seal, corruption: impl FnOnce(&mut Cluster)) {
+/// Runs `corruption` on a cluster with data. Then asserts that every disk is intact, and that a restart loses nothing.
+fn assert_survives(members: u8, seal: Seal, corruption: impl FnOnce(&mut Cluster)) {
     let mut options = Options { scrub_pause: PAUSE, snapshot_interval: 32, snapshot_block: 512, ..options() };
     options.journal.seal = seal;
     let cluster = &mut started(members, options);
@@ -52,9 +53,9 @@ fn invert(disk: &mut RamDisk, file: FileId, offset: u64, length: usize) {
     disk.perform(&DiskAction::Write { file, writes: vec![(offset, bytes)] });
 }
 
-/// Calls `damage` for each file of each member, with the file's length.
-fn repairs(members: u8, seal: Seal, corruption: impl Fn(&mut Cluster, NodeId, FileId, u64)) {
-    survives(members, seal, |cluster| {
+/// Calls `corruption` for each file of each member, with the file's length. Asserts that the scrubber repairs it all.
+fn assert_repairs(members: u8, seal: Seal, corruption: impl Fn(&mut Cluster, NodeId, FileId, u64)) {
+    assert_survives(members, seal, |cluster| {
         for id in cluster.ids().iter() {
             let files = cluster.member(id).disk.files().unwrap();
             files.into_iter().for_each(|(file, length)| corruption(cluster, id, file, length));
@@ -70,7 +71,7 @@ fn members_repair_bit_rot_in_all_their_files() {
     for (members, seal, percent, bytes) in
         [(1, Seal::Lazy, 0, 20_000), (1, Seal::Eager, 15, 512), (1, Seal::Lazy, 35, 1), (3, Seal::Lazy, 30, 20_000)]
     {
-        repairs(members, seal, |cluster, id, file, length| {
+        assert_repairs(members, seal, |cluster, id, file, length| {
             invert(&mut cluster.member(id).disk, file, length * percent / 100, bytes);
         });
     }
@@ -78,7 +79,7 @@ fn members_repair_bit_rot_in_all_their_files() {
 
 #[test]
 fn members_replace_a_missing_snapshot_whether_or_not_their_driver_reports_it() {
-    repairs(3, Seal::Lazy, |cluster, id, file, _| {
+    assert_repairs(3, Seal::Lazy, |cluster, id, file, _| {
         if let FileId::Snapshot(_) = file {
             cluster.member(id).disk.perform(&DiskAction::Remove { file });
             if id == N0 {
@@ -91,7 +92,7 @@ fn members_replace_a_missing_snapshot_whether_or_not_their_driver_reports_it() {
 #[test]
 fn a_member_stops_after_a_flipped_bit_in_any_part_of_its_store() {
     for (part, takes_snapshot) in MemoryPart::ALL.into_iter().flat_map(|part| [(part, false), (part, true)]) {
-        survives(1, Seal::Lazy, |cluster| {
+        assert_survives(1, Seal::Lazy, |cluster| {
             let store = cluster.member(N0).node.as_mut().unwrap().service_to_corrupt();
             assert!((0..100).any(|choice| store.flip_bit(part, choice)), "there is no {part:?}");
             if takes_snapshot {
@@ -105,20 +106,20 @@ fn a_member_stops_after_a_flipped_bit_in_any_part_of_its_store() {
 
 #[test]
 fn members_keep_their_logs_if_new_snapshots_are_not_stored_as_written() {
-    survives(3, Seal::Lazy, |cluster| {
+    assert_survives(3, Seal::Lazy, |cluster| {
         for id in cluster.ids().iter() {
             cluster.member(id).is_disk_paused = true;
             request_snapshot(cluster, id);
-            let mut spoiled = None;
+            let mut corrupted_file = None;
             while let Some((_, action)) = cluster.member(id).pending.front().cloned() {
                 let completion = cluster.perform_disk(id).unwrap();
                 if let DiskAction::Write { file: file @ FileId::Snapshot(_), writes } = action {
-                    invert(&mut cluster.member(id).disk, *spoiled.insert(file), writes[0].0, 1);
+                    invert(&mut cluster.member(id).disk, *corrupted_file.insert(file), writes[0].0, 1);
                 }
                 cluster.step(id, completion);
             }
             cluster.member(id).is_disk_paused = false;
-            assert_eq!(cluster.node(id).unwrap().scrub_status().unrepaired, Some(spoiled.unwrap().to_string()));
+            assert_eq!(cluster.node(id).unwrap().scrub_status().unrepaired, Some(corrupted_file.unwrap().to_string()));
         }
     });
 }

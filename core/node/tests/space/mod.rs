@@ -1,7 +1,7 @@
-//! A client fills small volumes. Meanwhile snapshots are slow, and members crash or fall behind.
+//! Tests in which a client fills small volumes, while snapshots are slow, and members crash or fall behind.
 //!
-//! - No volume runs full: the quota refuses growth first, and keys can be overwritten without end.
-//! - After a restart of all members a backup has the whole state, even if another program has taken all free space.
+//! - No volume becomes full: the quota rejects growth first, and keys can be overwritten indefinitely.
+//! - After a restart of all members a backup has the whole state, even if another process has taken all free space.
 //! - Once the keys are deleted, writes work again on the same volumes.
 
 use crate::fixture::*;
@@ -21,9 +21,9 @@ const ROUNDS_MAX: u32 = 2000;
 #[derive(Default)]
 struct Volume {
     disk: RamDisk,
-    /// `None` while it is formatted.
+    /// The size in bytes. It is `None`, and so unlimited, while the disk is being formatted.
     size: Option<u64>,
-    /// The files at the moment when it first ran full.
+    /// The files and their sizes when the volume first became full.
     overflow: Option<Vec<(FileId, u64)>>,
 }
 
@@ -41,12 +41,14 @@ impl InstantDisk for Volume {
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
         let end = match action {
             DiskAction::Create { size, .. } => *size,
-            DiskAction::Write { writes, .. } => writes.iter().map(|(at, it)| at + it.len() as u64).max().unwrap_or(0),
+            DiskAction::Write { writes, .. } => {
+                writes.iter().map(|(offset, bytes)| offset + bytes.len() as u64).max().unwrap_or(0)
+            }
             _ => 0,
         };
         let files = self.files().expect("a disk in memory can be listed");
-        let growth = end.saturating_sub(files.iter().find(|it| it.0 == action.file()).map_or(0, |it| it.1));
-        if growth > 0 && self.size.is_some_and(|size| files.iter().map(|it| it.1).sum::<u64>() + growth > size) {
+        let growth = end.saturating_sub(files.iter().find(|file| file.0 == action.file()).map_or(0, |file| file.1));
+        if growth > 0 && self.size.is_some_and(|size| files.iter().map(|file| file.1).sum::<u64>() + growth > size) {
             self.overflow.get_or_insert(files);
             return DiskResult::Failed(DiskError::Full);
         }
@@ -56,7 +58,7 @@ impl InstantDisk for Volume {
 
 #[derive(Clone, Copy, Debug)]
 struct Case {
-    /// The size of each member's volume, in small volumes.
+    /// The size of each member's volume, as a multiple of `SMALL_VOLUME_BYTES`.
     volumes: &'static [u64],
     has_budget: bool,
     value_bytes: usize,
@@ -64,6 +66,7 @@ struct Case {
     seal: Seal,
     /// A member that is down for a while, and the number of writes that it misses.
     absent: (u8, u64),
+    /// Whether the volumes have no free space while the backup is taken.
     is_space_taken: bool,
 }
 
@@ -88,7 +91,7 @@ fn a_small_volume_keeps_up_with_large_ones() {
 }
 
 #[test]
-fn a_small_volume_has_room_to_catch_up() {
+fn a_small_volume_has_space_to_catch_up() {
     let case = Case { volumes: &[1, 16, 1], absent: (2, 77), is_space_taken: true, ..CASE };
     check(Case { snapshot_block: 64 << 10, seal: Seal::Eager, ..case });
     check(Case { volumes: &[1; 3], absent: (0, 20), value_bytes: 24_000, ..case });
@@ -140,7 +143,7 @@ fn start(cluster: &mut Cluster<Volume>, id: NodeId, case: Case) {
     cluster.start(id).unwrap();
 }
 
-/// Returns false if the quota refuses the write. Snapshots hardly advance unless the write has to wait.
+/// Returns false if the quota rejects the write. Snapshots hardly advance unless the write has to wait.
 fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
     let request = ClientRequest::new(1, next_write(cluster, operation));
     let mut must_send = true;
@@ -162,7 +165,8 @@ fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
     panic!("a write waits for ever");
 }
 
-/// Lets a moment pass. Each disk performs one operation on a snapshot, and all others.
+/// Advances time by 5 ms. Each disk performs at most one pending operation on a snapshot, and all other pending
+/// operations.
 fn run_disks(cluster: &mut Cluster<Volume>) {
     cluster.run_for(Nanos::millis(5));
     for id in cluster.ids().iter() {

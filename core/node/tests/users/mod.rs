@@ -1,4 +1,5 @@
-//! All members agree on rights and on the owners of sessions, even with crashes, snapshots and forwarded requests.
+//! Tests that all members agree on permissions and on the owners of sessions, even with crashes, snapshots and
+//! forwarded requests.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -46,12 +47,12 @@ impl World {
     }
 
     fn with_participant(participant: Participant) -> Self {
-        let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
-        // Without announcements followers lag, as some of the tests need.
+        let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
+        // Without `explicit_commit`, followers learn of commits late. Some of the tests need that lag.
         let options =
             Options { participant, explicit_commit: false, snapshot_interval: 8, length: 32, ..Options::default() };
         let mut cluster =
-            RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Snapshots::default());
+            RamCluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), Snapshots::default());
         cluster.start_all();
         assert!(cluster.elect(N0));
         let mut world = Self { cluster, sequence: 0 };
@@ -118,13 +119,13 @@ impl World {
 #[test]
 fn every_member_enforces_the_latest_permissions() {
     let mut world = World::new();
-    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
     let put = encode(&[Operation::put(b"k", b"")]).unwrap();
     let get = encode(&[Operation::get(b"k")]).unwrap();
     let session = world.register(N0, "ada");
     let mut down = None;
     for step in 0..300 {
-        let id = NodeId((random.next_u32() % 3) as u8);
+        let id = NodeId((rng.next_u32() % 3) as u8);
         if step % 20 == 0 {
             down.into_iter().for_each(|down| world.cluster.start(down).unwrap());
             world.cluster.run_for(Nanos::secs(3));
@@ -132,17 +133,17 @@ fn every_member_enforces_the_latest_permissions() {
             world.cluster.run_for(Nanos::secs(3));
         }
         let up: Vec<NodeId> = (0..3).map(NodeId).filter(|id| down != Some(*id)).collect();
-        let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][random.next_u32() as usize % 3];
-        let [admin_member, user_member] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
+        let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][rng.next_u32() as usize % 3];
+        let [admin_member, user_member] = [(); 2].map(|()| up[rng.next_u32() as usize % 2]);
         world.manage(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
-        let verdict = |is_denied: bool| is_denied.then_some(Rejection::Denied(Denial::Forbidden));
+        let expected_rejection = |is_denied: bool| is_denied.then_some(Rejection::Denied(Denial::Forbidden));
         let read = world.send_request(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
-        assert_eq!(read.err(), verdict(allow == Allow::Write), "step {step}");
+        assert_eq!(read.err(), expected_rejection(allow == Allow::Write), "step {step}");
         // The session belongs to Ada, so even root cannot use it.
         let write_by_root = world.write(user_member, "root", session, put.clone());
         assert_eq!(write_by_root.err(), Some(Rejection::Expired), "step {step}");
         let write_by_ada = world.write(user_member, "ada", session, put.clone());
-        assert_eq!(write_by_ada.err(), verdict(allow == Allow::Read), "step {step}");
+        assert_eq!(write_by_ada.err(), expected_rejection(allow == Allow::Read), "step {step}");
         world.cluster.nodes().for_each(|node| node.service().audit().unwrap());
     }
     assert!(world.cluster.observer.0.iter().all(|count| *count > 2), "{:?}", world.cluster.observer.0);
@@ -194,8 +195,8 @@ fn a_member_enforces_the_limits_of_a_user() {
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
     assert!(world.send_request(N0, "ada", watch.clone()).is_ok());
     assert_eq!(world.send_request(N0, "ada", watch), Err(Rejection::TooManyWatches { limit: 1 }));
-    let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.send_request(N0, user, read.clone()).err());
-    assert!(matches!(verdicts, [None, None, None, Some(Rejection::RateLimited { limit: 3, .. })]), "{verdicts:?}");
+    let rejections = ["ada", "ada", "root", "ada"].map(|user| world.send_request(N0, user, read.clone()).err());
+    assert!(matches!(rejections, [None, None, None, Some(Rejection::RateLimited { limit: 3, .. })]), "{rejections:?}");
 }
 
 #[test]
@@ -274,8 +275,8 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
 
 #[test]
 fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
-    let configuration = Configuration::new(draft).unwrap();
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let configuration = Configuration::new(spec).unwrap();
     let new = NodeId(2);
     let mut cluster = RamCluster::formatted(configuration, Options::default(), Store::default(), Snapshots::default());
     cluster.start_all();

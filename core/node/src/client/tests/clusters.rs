@@ -1,4 +1,4 @@
-//! Tests of how a client identifies its cluster, no matter which nodes answer at the given endpoints.
+//! Tests of how a client identifies its cluster, no matter which nodes respond at the given endpoints.
 
 use super::*;
 use alloc::vec;
@@ -16,7 +16,7 @@ enum Endpoint {
     NotBootstrapped,
     /// Connections are refused.
     Down,
-    /// Connections are accepted, and no answer ever comes.
+    /// Connections are accepted, and no response ever comes.
     Silent,
 }
 
@@ -45,8 +45,8 @@ fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
                     }
                 }
             }
-            if let Some((_, why)) = line.split_once("o1 not done: ") {
-                return Err(why.to_string());
+            if let Some((_, reason)) = line.split_once("o1 not done: ") {
+                return Err(reason.to_string());
             }
         }
         if let Some((endpoint, request)) = harness.sent.iter().find(|(_, request)| !is_members_request(request)) {
@@ -59,7 +59,7 @@ fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
     }
 }
 
-/// Whichever endpoint is asked first, the client must choose `cluster`, or no cluster if that is `None`.
+/// Whichever endpoint is queried first, the client must choose `cluster`, or no cluster if that is `None`.
 fn assert_chooses(endpoints: &[(&str, Endpoint)], cluster: Option<ClusterInfo>) {
     let mut endpoints = endpoints.to_vec();
     for _ in 0..endpoints.len() {
@@ -71,18 +71,18 @@ fn assert_chooses(endpoints: &[(&str, Endpoint)], cluster: Option<ClusterInfo>) 
 
 #[test]
 fn foreign_single_member_cluster_is_not_chosen() {
-    let ours = |node| Member(node, OWN_CLUSTER, "a");
+    let own_member = |node| Member(node, OWN_CLUSTER, "a");
     let foreign = Member(0, FOREIGN_CLUSTER, "a");
-    assert_chooses(&[("a0", foreign), ("a1", ours(1)), ("a2", ours(2))], Some(OWN_CLUSTER));
+    assert_chooses(&[("a0", foreign), ("a1", own_member(1)), ("a2", own_member(2))], Some(OWN_CLUSTER));
     for other in [Down, Silent, NotBootstrapped] {
-        assert_chooses(&[("a0", foreign), ("a1", ours(1)), ("a2", other)], Some(OWN_CLUSTER));
+        assert_chooses(&[("a0", foreign), ("a1", own_member(1)), ("a2", other)], Some(OWN_CLUSTER));
         for third in [Down, Silent, NotBootstrapped] {
             assert_chooses(&[("a0", foreign), ("a1", other), ("a2", third)], None);
         }
     }
-    // If two foreign clusters answer, neither is chosen.
+    // If two foreign clusters respond, neither is chosen.
     let another = Member(0, ClusterInfo { id: ClusterId(8), ..FOREIGN_CLUSTER }, "b");
-    assert_chooses(&[("a0", foreign), ("a1", another), ("a2", ours(2))], Some(OWN_CLUSTER));
+    assert_chooses(&[("a0", foreign), ("a1", another), ("a2", own_member(2))], Some(OWN_CLUSTER));
     assert_chooses(&[("a0", foreign), ("a1", another), ("a2", Down)], None);
 }
 
@@ -105,7 +105,7 @@ fn client_with_a_single_endpoint_accepts_any_cluster() {
 }
 
 #[test]
-fn cluster_is_chosen_through_aliases_of_its_addresses_if_a_quorum_answers() {
+fn cluster_is_chosen_through_aliases_of_its_addresses_if_a_quorum_responds() {
     let alias = |node| Member(node, OWN_CLUSTER, "10.0.0.");
     for third in [alias(2), Down, Silent] {
         assert_chooses(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
@@ -122,17 +122,17 @@ fn cluster_is_chosen_through_aliases_of_its_addresses_if_a_quorum_answers() {
     let only_member = Member(0, FOREIGN_CLUSTER, "127.0.0.");
     assert_chooses(&[("localhost", only_member), ("127.0.0.0", only_member)], Some(FOREIGN_CLUSTER));
     assert_chooses(&[("n0", Member(0, FOREIGN_CLUSTER, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OWN_CLUSTER));
-    // No cluster is chosen. No quorum of n0's cluster answers, so that cluster could commit nothing, and the other
+    // No cluster is chosen. No quorum of n0's cluster responds, so that cluster could commit nothing, and the other
     // endpoints might belong to any cluster.
     assert_chooses(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
 }
 
 #[test]
 fn cluster_with_a_small_phase2_quorum_is_chosen_after_fewer_responses() {
-    let five = ClusterInfo { members: 5, quorum: 2, ..OWN_CLUSTER };
-    let alias = |node| Member(node, five, "10.0.0.");
+    let five_members = ClusterInfo { members: 5, quorum: 2, ..OWN_CLUSTER };
+    let alias = |node| Member(node, five_members, "10.0.0.");
     let down = ["n2", "n3", "n4"].map(|name| (name, Down));
-    assert_chooses(&[&[("n0", alias(0)), ("n1", alias(1))], &down[..]].concat(), Some(five));
+    assert_chooses(&[&[("n0", alias(0)), ("n1", alias(1))], &down[..]].concat(), Some(five_members));
 }
 
 #[test]
@@ -146,9 +146,10 @@ fn error_names_the_cluster_of_each_endpoint() {
     );
     let alias = Member(1, OWN_CLUSTER, "x");
     let other = Member(0, ClusterInfo { id: ClusterId(2), ..OWN_CLUSTER }, "y");
-    let why = chosen_cluster(&[("n0", alias), ("n1", other)]).unwrap_err();
-    let both = ["n0 belongs to cluster 00000000000000000000000000000001, which has 3 members; n1 belongs", "0002, "];
-    assert!(both.iter().all(|part| why.contains(part)), "{why}");
+    let reason = chosen_cluster(&[("n0", alias), ("n1", other)]).unwrap_err();
+    let expected_parts =
+        ["n0 belongs to cluster 00000000000000000000000000000001, which has 3 members; n1 belongs", "0002, "];
+    assert!(expected_parts.iter().all(|part| reason.contains(part)), "{reason}");
     assert_eq!(
         chosen_cluster(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
         "the cluster is not bootstrapped yet, and bootstrap needs all members: a0 belongs to no cluster yet, or is in \
@@ -159,13 +160,13 @@ fn error_names_the_cluster_of_each_endpoint() {
 }
 
 /// A member is *unconfirmed* until the client knows that the member belongs to the client's cluster. Here the member of
-/// a foreign cluster answers first, and even answers a request that it never received.
+/// a foreign cluster responds first, and even responds to a request that it never received.
 #[test]
 fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     let mut harness = Harness::without_cluster(addresses(2), options());
     harness.read(1).connect(0);
-    let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
-    harness.receive(0, "o1 read", answer);
+    let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
+    harness.receive(0, "o1 read", response);
     let node = NodeId(0);
     let cluster = Some(OWN_CLUSTER);
     let members = Default::default();
@@ -203,7 +204,7 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
 }
 
 #[test]
-fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address() {
+fn a_client_stays_with_its_cluster_when_another_one_responds_at_a_members_address() {
     let mut harness = Harness::new(2);
     harness.read(0).up(0).respond_to_read(0, 0);
     // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
@@ -217,8 +218,8 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
         owned(&[(0, "a0")]),
     );
     harness.advance_time(Nanos::millis(300));
-    let why = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
-    assert!(harness.script.contains(why), "{}", harness.script);
+    let reason = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
+    assert!(harness.script.contains(reason), "{}", harness.script);
     assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);
     // n0 returns, and the client finds it at its old address.
     harness.script.clear();

@@ -30,11 +30,11 @@ fn redirect_moves_all_operations_to_the_leader() {
 }
 
 /// Runs a client with one read. Only the endpoint `leader` serves the read. The node at any other endpoint `i` always
-/// refuses the read with `answers[i]`, or stays silent if `answers[i]` is `None`. Returns the number of refusals before
-/// the leader is found.
-fn rejections_until_leader(answers: &[Option<Rejection>], leader: usize) -> usize {
+/// rejects the read with `responses[i]`, or stays silent if `responses[i]` is `None`. Returns the number of rejections
+/// before the leader is found.
+fn rejections_until_leader(responses: &[Option<Rejection>], leader: usize) -> usize {
     let mut harness =
-        Harness::with_options(answers.len(), ClientOptions { try_timeout: Nanos::millis(100), ..options() });
+        Harness::with_options(responses.len(), ClientOptions { try_timeout: Nanos::millis(100), ..options() });
     harness.submit(1, Access::Read, Nanos::secs(3600));
     let mut connects = 1;
     let mut rejections = 0;
@@ -47,7 +47,7 @@ fn rejections_until_leader(answers: &[Option<Rejection>], leader: usize) -> usiz
                 harness.connect(endpoint.parse().unwrap());
             } else if let Some((endpoint, request)) = line.trim().split_once(" <- ") {
                 let endpoint: usize = endpoint[1..].parse().unwrap();
-                match (&answers[endpoint], request) {
+                match (&responses[endpoint], request) {
                     (None, _) => {}
                     (Some(_), text) if text.starts_with("members") => {
                         harness.members(endpoint, &[]);
@@ -130,8 +130,8 @@ fn without_a_leader_attempts_back_off() {
 #[test]
 fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
     let mut harness = Harness::new(1);
-    let all = [(0, "a0"), (1, "far1"), (2, "far2")];
-    harness.write(1).report_members(&all).up(0);
+    let members = [(0, "a0"), (1, "far1"), (2, "far2")];
+    harness.write(1).report_members(&members).up(0);
     let tag = harness.last_tag(0, |request| {
         if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None }
     });
@@ -169,8 +169,8 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
     let mut harness = Harness::new(1);
     harness.read(1).connect(0);
     harness.script.clear();
-    let long = "x".repeat(262);
-    harness.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long), (5, "\u{1b}[2J"), (6, "a0")]);
+    let long_address = "x".repeat(262);
+    harness.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long_address), (5, "\u{1b}[2J"), (6, "a0")]);
     harness.members(0, &[(1, "elsewhere")]);
     // The client tries the reported address of n1, and then returns to e0. Now e0 reports a new address for n1.
     harness.down(0).wake().down(1).report_members(&[(1, "moved1")]).await_and_accept(0).down(0);
@@ -204,7 +204,7 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
     harness.script.clear();
     harness.reported_members = (0..40).map(|node| (node, format!("b{node}"))).collect();
     harness.await_and_accept(1);
-    let counts = [" is at ", "BadAddress"].map(|what| harness.script.matches(what).count());
+    let counts = [" is at ", "BadAddress"].map(|pattern| harness.script.matches(pattern).count());
     assert_eq!(counts, [16, 24], "{}", harness.script);
 }
 
@@ -263,8 +263,8 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     "#]]);
 }
 
-/// A client must not be stuck with the only member that it knows, even if the leader changes or the answer to `Members`
-/// is lost.
+/// A client must not be stuck with the only member that it knows, even if the leader changes or the response to
+/// `Members` is lost.
 #[test]
 fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
@@ -283,9 +283,10 @@ fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     assert_eq!(harness.members_request_count(0), 3, "the address is known now");
 }
 
-/// An unanswered `Members` request is repeated even while the node knows no leader: another member might know one.
+/// A `Members` request that got no response is repeated even while the node knows no leader, because another member
+/// might know one.
 #[test]
-fn unanswered_members_request_is_repeated_while_no_leader_is_known() {
+fn members_request_without_a_response_is_repeated_while_no_leader_is_known() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
     let nobody_leads = Rejection::NotLeader { leader: None };
@@ -358,7 +359,7 @@ fn hanging_connection_attempts_time_out_and_back_off() {
 fn attempt_timeout_grows_for_a_slow_node() {
     let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
     harness.submit(1, Access::Read, Nanos::secs(10)).up(0);
-    // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
+    // The node's responses to reads take 700 ms, and responses in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
     // The client's next deadline is for sending `Inquire`. That happens after half of the timeout, so the timeout is
     // twice the time until the deadline.
@@ -382,7 +383,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
         }
     }
     assert_eq!(timeouts, [100, 200, 400, 800].map(Nanos::millis));
-    // The timeout is now twice the latency of this answer.
+    // The timeout is now twice the latency of this response.
     harness.read(2);
     assert_eq!(timeout(&harness), Nanos::millis(1400));
     harness.respond_to_read(0, 2).read(3);
@@ -416,9 +417,9 @@ fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() 
     "#]]);
 }
 
-/// While n2 was no member, n0 has answered at its address. Then n2 joins again, and leads.
+/// While n2 was not a member, n0 responded at n2's address. Then n2 joins again, and becomes the leader.
 #[test]
-fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_answered_there() {
+fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_responded_there() {
     let current = EndpointId(0);
     let reported = EndpointId(1);
     for is_connected in [false, true] {
@@ -431,6 +432,6 @@ fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_ans
         links.redirect(NodeId(2));
         // The open connection leads to n0, so only a new one helps.
         let expected = if is_connected { (current, Some(reported)) } else { (reported, None) };
-        assert_eq!((links.current(), links.take_misleading()), expected);
+        assert_eq!((links.current(), links.take_reconnect_candidate()), expected);
     }
 }

@@ -1,5 +1,5 @@
 //! A randomised test of the client against a hostile cluster. The cluster breaks connections, loses and delays
-//! requests, changes leaders, and drops sessions. Sometimes a member of another cluster answers at one of the client's
+//! requests, changes leaders, and drops sessions. Sometimes a member of another cluster responds at one of the client's
 //! endpoints. The only guarantee is that no message arrives twice on a connection. In the end, the executed requests
 //! are compared with the outcomes that the client reported.
 
@@ -64,7 +64,7 @@ struct World {
     /// The access, payload and deadline of each operation, by operation id.
     submitted: Vec<(Access, Bytes, Time)>,
     outcomes: BTreeMap<OperationId, (Time, Outcome)>,
-    notes: Vec<ClientEvent>,
+    events: Vec<ClientEvent>,
 }
 
 impl World {
@@ -99,7 +99,7 @@ impl World {
             revision: 0,
             submitted: Vec::new(),
             outcomes: BTreeMap::new(),
-            notes: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -141,8 +141,8 @@ impl World {
                 ClientOutput::Disconnect { endpoint } => self.break_connection(endpoint.0),
                 ClientOutput::Send { endpoint, request } => {
                     let connection = self.connections.get_mut(&endpoint.0).expect("requests need an open connection");
-                    let is_greeting = matches!(request, ClientRequest { body: Body::Members, .. });
-                    assert!(is_greeting || !connection.is_foreign, "{request:?} was sent to another cluster");
+                    let is_handshake = matches!(request, ClientRequest { body: Body::Members, .. });
+                    assert!(is_handshake || !connection.is_foreign, "{request:?} was sent to another cluster");
                     connection.requests.push_back(request);
                 }
                 ClientOutput::Learned { endpoint, address } => {
@@ -153,7 +153,7 @@ impl World {
                     let before = self.outcomes.insert(operation, (self.now, outcome));
                     assert_eq!(before, None, "{operation} completed twice");
                 }
-                ClientOutput::Event(note) => self.notes.push(note),
+                ClientOutput::Event(event) => self.events.push(event),
                 ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => {
                     unreachable!("this test starts no watch")
                 }
@@ -207,7 +207,7 @@ impl World {
         }
     }
 
-    /// Breaks a connection. Requests in transit may still arrive much later; answers in transit are lost.
+    /// Breaks a connection. Requests in transit may still arrive much later; responses in transit are lost.
     fn break_connection(&mut self, endpoint: usize) {
         self.connecting.retain(|connecting| *connecting != endpoint);
         let Some(connection) = self.connections.remove(&endpoint) else { return };
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Deposes the leader and elects a random node. A request that the old leader accepted might still be executed,
-    /// even if the old leader refuses it with `Deposed`.
+    /// even if the old leader rejects it with `Deposed`.
     fn depose(&mut self) {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
@@ -313,8 +313,8 @@ impl World {
     fn execute(&mut self) {
         let now = self.now;
         for pending in self.in_transit.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
-            let is_answered_at_once = matches!(pending.request.body, Body::Members | Body::Inquire { .. });
-            if self.node_at_endpoint[pending.endpoint] == self.leader && !is_answered_at_once {
+            let bypasses_log = matches!(pending.request.body, Body::Members | Body::Inquire { .. });
+            if self.node_at_endpoint[pending.endpoint] == self.leader && !bypasses_log {
                 self.log.push(pending);
             }
         }
@@ -327,7 +327,7 @@ impl World {
     fn apply(&mut self, request: &ClientRequest) -> ClientResponse {
         let now = self.now;
         self.sessions.retain(|_, session| now.since(session.last_active) < TTL);
-        let refused = |rejection| ClientResponse::Rejected { request: request.key(), rejection };
+        let reject = |rejection| ClientResponse::Rejected { request: request.key(), rejection };
         let tag = &request.tag;
         match &request.body {
             Body::Register | Body::RequestOffer => {
@@ -337,12 +337,12 @@ impl World {
                 ClientResponse::Registered { tag: *tag, session, ttl: TTL }
             }
             Body::Write { session: id, sequence, acked, payload, .. } => {
-                let Some(session) = self.sessions.get_mut(id) else { return refused(Rejection::Expired) };
+                let Some(session) = self.sessions.get_mut(id) else { return reject(Rejection::Expired) };
                 session.last_active = now;
                 session.acked = session.acked.max(acked.0);
                 session.replies = session.replies.split_off(&(session.acked + 1));
                 if sequence.0 <= session.acked {
-                    return refused(Rejection::Stale);
+                    return reject(Rejection::Stale);
                 }
                 let revision = *session.replies.entry(sequence.0).or_insert_with(|| {
                     self.revision += 1;
@@ -357,7 +357,7 @@ impl World {
                     session.last_active = now;
                     ClientResponse::Done { tag: *tag }
                 }
-                None => refused(Rejection::Expired),
+                None => reject(Rejection::Expired),
             },
             Body::Read { payload, .. } => {
                 ClientResponse::Read { tag: *tag, revision: Revision(self.revision), payload: payload.clone() }
@@ -371,8 +371,8 @@ impl World {
 fn check_outcome(world: &World, number: usize) -> &'static str {
     let (access, payload, deadline) = &world.submitted[number];
     let executions = world.executed.get(payload).copied().unwrap_or(0);
-    let (at, outcome) = &world.outcomes.get(&OperationId(number as u64)).expect("every operation completes");
-    assert!(at <= deadline, "operation {number} completes by its deadline");
+    let (completed_at, outcome) = &world.outcomes.get(&OperationId(number as u64)).expect("every operation completes");
+    assert!(completed_at <= deadline, "operation {number} completes by its deadline");
     assert!(executions <= 1, "operation {number} took effect {executions} times");
     match (access, outcome) {
         (_, Outcome::Done { reply, .. }) if reply != payload => panic!("operation {number} got the wrong answer"),
@@ -383,8 +383,8 @@ fn check_outcome(world: &World, number: usize) -> &'static str {
             assert_eq!(executions, 1, "operation {number} is done, but was not executed");
             "done"
         }
-        (Access::Write, Outcome::NotDone { why }) => {
-            assert_eq!(executions, 0, "operation {number} was executed but reported not done: {why}");
+        (Access::Write, Outcome::NotDone { why: reason }) => {
+            assert_eq!(executions, 0, "operation {number} was executed but reported not done: {reason}");
             "not done"
         }
         (Access::Write, Outcome::Unknown { .. }) if executions == 1 => "unknown and executed",
@@ -407,8 +407,8 @@ fn outcomes_are_correct_under_random_faults() {
             );
         }
         *counts.entry("foreign members met").or_default() += world.foreign_connections;
-        for note in &world.notes {
-            let kind = match note {
+        for event in &world.events {
+            let kind = match event {
                 ClientEvent::Retried { .. } => "retries",
                 ClientEvent::GaveUpSession { expired: true, .. } => "sessions expired",
                 ClientEvent::GaveUpSession { expired: false, .. } => "sessions given up",

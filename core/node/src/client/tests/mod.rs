@@ -138,7 +138,7 @@ impl Harness {
     }
 
     /// Reports that a connection is up, and lets the member identify itself. The member's id equals the endpoint's
-    /// number. If this greeting goes as usual, the script shows it as one line.
+    /// number. If this handshake goes as usual, the script shows it as one line.
     fn up(&mut self, endpoint: usize) -> &mut Self {
         self.up_as(endpoint, endpoint as u8)
     }
@@ -150,13 +150,13 @@ impl Harness {
         if is_connecting {
             let members = self.reported_members.clone();
             self.respond_with_members(endpoint, node, Some(OWN_CLUSTER), members);
-            let greeting = self.script.split_off(start);
+            let handshake = self.script.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
-            self.script += &match greeting.split_once(&identified) {
+            self.script += &match handshake.split_once(&identified) {
                 Some((usual_lines, rest)) if usual_lines.lines().count() == 3 => {
                     format!("> e{endpoint} is up as n{node}\n{rest}")
                 }
-                _ => greeting,
+                _ => handshake,
             };
         }
         self
@@ -197,7 +197,7 @@ impl Harness {
         })
     }
 
-    /// Answers the last request for the members' addresses. The responder's id equals the endpoint's number.
+    /// Responds to the last request for the members' addresses. The responder's id equals the endpoint's number.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
         self.respond_with_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
     }
@@ -241,7 +241,7 @@ impl Harness {
         })
     }
 
-    /// Answers the last session request with `Done`.
+    /// Responds to the last session request with `Done`.
     fn done(&mut self, endpoint: usize) -> &mut Self {
         let tag = self.session_request_tag(endpoint);
         self.receive(endpoint, "done", ClientResponse::Done { tag })
@@ -266,7 +266,7 @@ impl Harness {
         self.receive(endpoint, &format!("refused: {rejection}"), response)
     }
 
-    /// Refuses the write with this sequence number in session 1/0.
+    /// Rejects the write with this sequence number in session 1/0.
     fn reject_write(&mut self, endpoint: usize, sequence: u64, rejection: Rejection) -> &mut Self {
         self.reject(endpoint, RequestKey::Write(id(1), Sequence(sequence)), rejection)
     }
@@ -276,7 +276,7 @@ impl Harness {
         self.reject(endpoint, RequestKey::Tag(tag), rejection)
     }
 
-    /// Answers the last inquiry, in which the client asked whether a request is still pending.
+    /// Responds to the last inquiry, in which the client asked whether a request is still pending.
     fn progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
         let inquiries = self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_inquiry(request));
         let request = inquiries.map(|(_, inquiry)| inquiry.key()).next_back().expect("an inquiry was sent there");
@@ -304,9 +304,9 @@ impl Harness {
         }
     }
 
-    fn advance_time(&mut self, span: Nanos) -> &mut Self {
-        self.now = self.now + span;
-        self.step(&format!("{span} pass"), ClientInput::Wake)
+    fn advance_time(&mut self, duration: Nanos) -> &mut Self {
+        self.now = self.now + duration;
+        self.step(&format!("{duration} pass"), ClientInput::Wake)
     }
 
     /// Waits until the client connects to an endpoint, and accepts the connection.
@@ -395,14 +395,14 @@ fn script_line(output: &ClientOutput) -> String {
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {
             Outcome::Done { revision, reply } => format!("{operation} done at {revision}: {}", as_text(reply)),
-            Outcome::NotDone { why } => format!("{operation} not done: {why}"),
-            Outcome::Unknown { why } => format!("{operation} unknown: {why}"),
+            Outcome::NotDone { why: reason } => format!("{operation} not done: {reason}"),
+            Outcome::Unknown { why: reason } => format!("{operation} unknown: {reason}"),
         },
         ClientOutput::Events { watch, next, payload } => {
             format!("w{} events before {next}: {}", watch.0, as_text(payload))
         }
-        ClientOutput::WatchEnded { watch, why } => format!("w{} ended: {why}", watch.0),
-        ClientOutput::Event(note) => format!("({note:?})"),
+        ClientOutput::WatchEnded { watch, why: reason } => format!("w{} ended: {reason}", watch.0),
+        ClientOutput::Event(event) => format!("({event:?})"),
         ClientOutput::Closed => "closed".to_string(),
     }
 }

@@ -1,8 +1,8 @@
-//! One client lives through many changes of members. Members are replaced or move, and their addresses
-//! die, or go to a new member or another cluster. Followers may name each other as the leader. After each change, the
-//! client must reach the leader. It must never send a request to another cluster.
+//! Tests one client across many membership changes. Members are replaced or move, and their addresses become
+//! unreachable, or go to a new member or another cluster. Followers may name each other as the leader. After each
+//! change, the client must reach the leader. It must never send a request to another cluster.
 //!
-//! Only the client is real. The members answer from a table.
+//! Only the client is real. The members are simulated, and respond from a table.
 
 use super::*;
 use crate::message::ANNOUNCEMENT;
@@ -33,30 +33,30 @@ fn a_client_follows_members_that_move_to_old_and_new_addresses() {
 
 fn run(seed: u64) {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let mut below = |limit: u8| random_below(&mut rng, limit.into()) as u8;
+    let mut random = |limit: u8| random_below(&mut rng, limit.into()) as u8;
     let address = |number: u8| format!("host{number}:1");
     let members = (0..MEMBERS).map(|id| (NodeId(id), address(id))).collect();
     let mut network = Network { members, foreign: [address(MEMBERS)].into(), ..Network::default() };
-    let given: Vec<_> = (0..=below(MEMBERS + 1)).map(address).collect();
+    let given: Vec<_> = (0..=random(MEMBERS + 1)).map(address).collect();
     network.addresses = (0..).map(EndpointId).zip(given.clone()).collect();
     let mut options = ClientOptions::default();
-    options.backoff_max = [options.backoff_min, options.backoff_max][usize::from(below(2))];
+    options.backoff_max = [options.backoff_min, options.backoff_max][usize::from(random(2))];
     options.check().unwrap();
     let mut client = Client::new(given, options, seed, network.now);
     for number in MEMBERS + 1..NodeId::LIMIT {
         let mut ids: Vec<_> = network.members.keys().copied().collect();
-        ids.rotate_left(below(MEMBERS).into());
-        let named = if below(4) == 0 { [0, 2, 1] } else { [0; 3] };
-        network.leaders = ids.iter().copied().zip(named.map(|position| ids[position])).collect();
+        ids.rotate_left(random(MEMBERS).into());
+        let leader_positions = if random(4) == 0 { [0, 2, 1] } else { [0; 3] };
+        network.leaders = ids.iter().copied().zip(leader_positions.map(|position| ids[position])).collect();
         network.read(&mut client, OperationId(number.into()));
 
-        let old = ids[usize::from(below(MEMBERS))];
-        let freed = network.members.remove(&old).expect("it is a member");
-        network.close(&freed);
-        network.foreign.extend((below(3) == 0).then_some(freed));
-        let reused = Some(address(below(number))).filter(|it| !network.listens_at(it));
-        let new = reused.filter(|_| below(2) == 0).unwrap_or(address(number));
-        network.members.insert(if below(4) == 0 { old } else { NodeId(number) }, new);
+        let old_id = ids[usize::from(random(MEMBERS))];
+        let freed_address = network.members.remove(&old_id).expect("it is a member");
+        network.close(&freed_address);
+        network.foreign.extend((random(3) == 0).then_some(freed_address));
+        let reused_address = Some(address(random(number))).filter(|candidate| !network.listens_at(candidate));
+        let new_address = reused_address.filter(|_| random(2) == 0).unwrap_or(address(number));
+        network.members.insert(if random(4) == 0 { old_id } else { NodeId(number) }, new_address);
         for endpoint in network.connections.clone().into_keys() {
             network.respond(endpoint, ClientRequest::new(ANNOUNCEMENT, Body::Members));
         }
@@ -65,7 +65,7 @@ fn run(seed: u64) {
 
 impl Network {
     fn member_at(&self, address: &str) -> Option<NodeId> {
-        self.members.iter().find(|(_, own)| *own == address).map(|(id, _)| *id)
+        self.members.iter().find(|(_, member_address)| *member_address == address).map(|(id, _)| *id)
     }
 
     fn listens_at(&self, address: &str) -> bool {
@@ -88,11 +88,15 @@ impl Network {
             let mut outputs = Vec::new();
             client.step(self.now, input, &mut outputs);
             outputs.into_iter().for_each(|output| self.perform(output));
-            (self.now, input) = match self.inputs.pop_front() {
-                Some((_, input)) => (self.now + ROUND_TRIP, input),
-                None if client.outstanding() == 0 => return,
-                None => (client.deadline().unwrap_or(deadline).max(self.now), ClientInput::Wake),
-            };
+            if let Some((_, next_input)) = self.inputs.pop_front() {
+                self.now = self.now + ROUND_TRIP;
+                input = next_input;
+            } else if client.outstanding() == 0 {
+                return;
+            } else {
+                self.now = client.deadline().unwrap_or(deadline).max(self.now);
+                input = ClientInput::Wake;
+            }
         }
     }
 
@@ -111,16 +115,17 @@ impl Network {
                 self.inputs.retain(|(other, _)| *other != endpoint);
             }
             ClientOutput::Send { endpoint, request } => self.respond(endpoint, request),
-            ClientOutput::Complete { outcome: Outcome::NotDone { why }, .. } => {
+            ClientOutput::Complete { outcome: Outcome::NotDone { why: reason }, .. } => {
                 let Self { members, leaders, addresses, .. } = self;
-                panic!("{members:?} follow {leaders:?}; a client with {addresses:?} says: {why}");
+                panic!("{members:?} follow {leaders:?}; a client with {addresses:?} says: {reason}");
             }
             _ => {}
         }
     }
 
     fn respond(&mut self, endpoint: EndpointId, request: ClientRequest) {
-        let (Some(address), tag) = (self.connections.get(&endpoint), request.tag) else { return };
+        let Some(address) = self.connections.get(&endpoint) else { return };
+        let tag = request.tag;
         let members_of = |id, node, members: BTreeMap<_, _>| {
             let cluster = ClusterInfo { id, members: members.len() as u8, quorum: members.len() as u8 / 2 + 1 };
             ClientResponse::Members { tag, node, cluster: Some(cluster), members, offer: None }

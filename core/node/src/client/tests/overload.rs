@@ -115,9 +115,9 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     assert!(!harness.script.contains("GaveUpSession"));
 }
 
-/// The write o0 is refused, and releases its sequence number. The write o1 is refused too, but an earlier attempt of o1
-/// has an unknown outcome. So o1 keeps its sequence number, and the session's `acked` mark cannot advance past it. For
-/// that reason o1 is retried as soon as o2 succeeds.
+/// The write o0 is rejected, and releases its sequence number. The write o1 is rejected too, but an earlier attempt of
+/// o1 has an unknown outcome. So o1 keeps its sequence number, and the session's `acked` mark cannot advance past it.
+/// For that reason o1 is retried as soon as o2 succeeds.
 #[test]
 fn a_rejected_write_releases_its_sequence_number_unless_an_attempt_has_an_unknown_outcome() {
     let mut harness = Harness::new(1);

@@ -1,4 +1,4 @@
-//! Races, referrals and balancers.
+//! Tests of how the client finds a working endpoint: connection races, referrals to the leader, and load balancers.
 
 use super::*;
 use crate::message::ANNOUNCEMENT;
@@ -51,7 +51,7 @@ fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
 }
 
 #[test]
-fn a_referred_client_moves_only_when_the_leader_has_answered() {
+fn a_referred_client_moves_only_when_the_leader_has_responded() {
     let referral = ClientResponse::Welcome { tag: ANNOUNCEMENT, node: NodeId(0), leader: Some(NodeId(1)) };
     let mut harness = racing(1);
     harness.report_members(&[(0, "a0"), (1, "a1")]).start_session();

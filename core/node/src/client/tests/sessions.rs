@@ -141,7 +141,7 @@ fn a_write_that_waited_for_a_session_reports_why_registration_was_rejected() {
 #[test]
 fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
     let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 3, ..options() });
-    // When the session expires, o0 and o2 have been sent, o1 was refused and waits for a retry, and o3 is queued.
+    // When the session expires, o0 and o2 have been sent, o1 was rejected and waits for a retry, and o3 is queued.
     harness.start_session().write(1).write(2).write(3).reject_write(0, 2, NO_LEADER);
     harness.reject_write(0, 3, Rejection::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
     harness.check(expect![[r#"
@@ -192,7 +192,7 @@ fn no_keep_alive_is_sent_while_a_write_is_waiting() {
     let mut harness = Harness::new(1);
     harness.start_session().written(0, 1, 1);
     // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. Later, the client
-    // registers a new session for another write, and the answer comes late. That write is waiting too, so again no
+    // registers a new session for another write, and the response comes late. That write is waiting too, so again no
     // keep-alive is sent.
     harness.now = Time::ZERO + Nanos::millis(9_900);
     harness
@@ -272,7 +272,7 @@ fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
 }
 
 #[test]
-fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
+fn closing_finishes_outstanding_operations_and_then_closes_the_session() {
     let mut harness = Harness::new(1);
     harness.start_session().close().write(1).written(0, 1, 1).done(0).write(2).up(0);
     harness.check(expect![[r#"
@@ -307,9 +307,9 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           o0 unknown: it was sent, but no answer came in time
           closed
     "#]]);
-    let mut close_unanswered = Harness::new(1);
-    close_unanswered.start_session().written(0, 1, 1).close().advance_time(Nanos::secs(5));
-    close_unanswered.check(expect![[r#"
+    let mut silent_node = Harness::new(1);
+    silent_node.start_session().written(0, 1, 1).close().advance_time(Nanos::secs(5));
+    silent_node.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > close
@@ -320,9 +320,9 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           disconnect e0
           closed
     "#]]);
-    let mut unused = Harness::new(1);
-    unused.close();
-    unused.check(expect![[r#"
+    let mut unused_client = Harness::new(1);
+    unused_client.close();
+    unused_client.check(expect![[r#"
         > close
           closed
     "#]]);
@@ -402,7 +402,7 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
     let mut previous_run = Harness::new(1);
     previous_run.start_session().check(expect![""]);
-    // The next run of the client has the same seed, tags and sequence numbers, and remembers nothing. Answers to the
+    // The next run of the client has the same seed, tags and sequence numbers, and remembers nothing. Responses to the
     // previous run might still arrive, but they refer to the old session.
     let mut harness = Harness::new(1);
     harness.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
@@ -460,7 +460,7 @@ fn with_offer() -> (Harness, SessionId) {
 }
 
 #[test]
-fn writes_continue_in_a_registered_session_if_the_offer_is_turned_down() {
+fn writes_continue_in_a_registered_session_if_the_offer_is_rejected() {
     let (mut harness, session) = with_offer();
     harness.reject(0, RequestKey::Write(session, Sequence(1)), Rejection::Expired).registered(0, 2);
     harness.check(expect![[r#"
@@ -480,7 +480,7 @@ fn writes_continue_in_a_registered_session_if_the_offer_is_turned_down() {
 }
 
 #[test]
-fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_turned_down() {
+fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_rejected() {
     let (mut harness, session) = with_offer();
     let write = RequestKey::Write(session, Sequence(1));
     harness.reject(0, write, Rejection::Deposed { leader: None }).wake().reject(0, write, Rejection::Expired);

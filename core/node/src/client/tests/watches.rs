@@ -262,7 +262,7 @@ fn revision_fragments_are_joined_and_dropped_on_disconnect() {
 }
 
 #[test]
-fn every_request_of_a_watch_must_be_answered_within_the_timeout() {
+fn every_request_of_a_watch_needs_a_response_within_the_timeout() {
     let requests: [fn(&mut Harness) -> &mut Harness; 4] = [
         |harness| harness.watch(2, 5),
         |harness| harness.consume(1, 2),

@@ -1,6 +1,7 @@
-//! A test that knows nothing of the format. Between starts, blocks and files become zeros, noise, absent, a copy of
-//! another, or any earlier version of themselves. They may come back. The journal must return every acknowledged record
-//! and promise, or say that it cannot. [`History::check`] has the two exceptions from `docs/reference/faults.md`.
+//! A randomized test that knows nothing about the file format. Between restarts, blocks and files are zeroed,
+//! overwritten with random bytes, deleted, replaced by a copy of another one, or reverted to any earlier version. The
+//! faults may be transient. The journal must return every acknowledged record and promise, or report that it cannot.
+//! [`History::check`] allows the two exceptions from `docs/reference/faults.md`.
 
 use super::*;
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
@@ -9,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 const BLOCK: usize = 4096;
 
 struct History {
-    random: ChaCha8Rng,
+    rng: ChaCha8Rng,
     disk: Disk,
     /// The disk after each operation so far.
     versions: Vec<Disk>,
@@ -22,7 +23,7 @@ struct History {
     written_last: Vec<FileId>,
 }
 
-/// Whether recovery has the acceptance of view `round` at `index` or a later one, or admits that it may lack it.
+/// Whether recovery has found the acceptance of view `round` at `index` or a later one, or reports that it may be lost.
 fn accounts_for(recovered: &Recovered, index: u64, round: u64) -> bool {
     let may_be_lost = Index(index) <= recovered.lost_through;
     let Some(entry) = recovered.entries.iter().find(|entry| entry.index == Index(index)) else {
@@ -35,54 +36,57 @@ fn accounts_for(recovered: &Recovered, index: u64, round: u64) -> bool {
 }
 
 impl History {
-    /// Damages a file. Returns it if a part of it has gone back to an earlier version.
+    /// Corrupts a random file. Returns its id if the corruption reverts it, or a part of it, to an earlier version.
     fn corrupt(&mut self, disk: &mut Disk) -> Option<FileId> {
-        let random = &mut self.random;
-        let file = disk.files.keys().copied().choose(random)?;
-        let goes_back = random.random_bool(0.4);
-        let sources: Vec<_> = match goes_back {
+        let rng = &mut self.rng;
+        let file = disk.files.keys().copied().choose(rng)?;
+        let reverts = rng.random_bool(0.4);
+        let sources: Vec<_> = match reverts {
             true => self.versions.iter().filter_map(|version| version.files.get(&file)).cloned().collect(),
             false => disk.files.values().cloned().collect(),
         };
-        match random.random_range(0..12) {
+        match rng.random_range(0..12) {
             0 => drop(disk.files.remove(&file)),
-            1 | 2 => drop(disk.files.insert(file, sources.iter().choose(random)?.clone())),
+            1 | 2 => drop(disk.files.insert(file, sources.iter().choose(rng)?.clone())),
             _ => {
                 let content = Rc::make_mut(disk.files.get_mut(&file)?);
-                let share = random.random_range(0.0..1.0);
+                let share = rng.random_range(0.0..1.0);
                 for (position, block) in content.chunks_exact_mut(BLOCK).enumerate() {
-                    let mut source = sources.iter().choose(random)?.chunks_exact(BLOCK);
-                    match random.random_bool(share).then(|| random.random_range(0..4)) {
+                    let mut source = sources.iter().choose(rng)?.chunks_exact(BLOCK);
+                    match rng.random_bool(share).then(|| rng.random_range(0..4)) {
                         None => {}
-                        Some(_) if goes_back => block.copy_from_slice(source.nth(position).unwrap_or(&[0; BLOCK])),
-                        Some(0) => random.fill(block),
-                        Some(1) => block.copy_from_slice(source.choose(random).unwrap()),
+                        Some(_) if reverts => block.copy_from_slice(source.nth(position).unwrap_or(&[0; BLOCK])),
+                        Some(0) => rng.fill(block),
+                        Some(1) => block.copy_from_slice(source.choose(rng).unwrap()),
                         Some(_) => block.fill(0),
                     }
                 }
             }
         }
-        goes_back.then_some(file)
+        reverts.then_some(file)
     }
 
-    /// `Ok(false)` means that the damage may have gone unnoticed, so that the history ends.
-    fn check(&self, corrupted: &Disk, gone_back: &[FileId], recovered: &Recovered) -> Result<bool, &'static str> {
-        let has = |records: &BTreeMap<u64, u64>| records.iter().all(|(at, round)| accounts_for(recovered, *at, *round));
+    /// Checks the recovered state. `Ok(false)` means that one of the undetectable faults may have occurred, so that
+    /// this history cannot be continued.
+    fn check(&self, corrupted: &Disk, reverted: &[FileId], recovered: &Recovered) -> Result<bool, &'static str> {
+        let accounts_for_all =
+            |records: &BTreeMap<u64, u64>| records.iter().all(|(index, round)| accounts_for(recovered, *index, *round));
         let is_changed = |file: &FileId| corrupted.files.get(file) != self.disk.files.get(file);
-        // The identity goes back, and nothing that was written after it is left.
-        // An earlier fault may have put its old content into another file, so any fault can bring that back.
+        // First exception: the identity has reverted, and nothing that was written after it is left. An earlier fault
+        // may have copied its old content into another file, so any fault can bring that content back.
         let identity = |disk: &Disk| crate::journal::identity_of(&disk.files[&FileId::Identity]);
-        let is_older = gone_back.contains(&FileId::Identity) || identity(corrupted) != identity(&self.disk);
+        let is_older = reverted.contains(&FileId::Identity) || identity(corrupted) != identity(&self.disk);
         if is_older && self.written_last.iter().all(is_changed) {
             return Ok(false);
         }
         if recovered.identity.promised < self.promised {
             return Err("a promise is lost in silence");
         }
-        // After a crash, the file that was written last goes back, but not to before the last write of the identity.
-        let may_be_shorter = self.written_last.iter().any(|file| gone_back.contains(file));
-        match has(&self.acknowledged) {
-            false if may_be_shorter && has(&self.acknowledged_at_identity) => Ok(false),
+        // Second exception: after a crash, the file that was written last reverts, but not to a version from before the
+        // last write of the identity.
+        let may_be_shorter = self.written_last.iter().any(|file| reverted.contains(file));
+        match accounts_for_all(&self.acknowledged) {
+            false if may_be_shorter && accounts_for_all(&self.acknowledged_at_identity) => Ok(false),
             false => Err("a record is lost in silence"),
             // The loss of another file may cover the missing records, until that file comes back.
             true => Ok(!(may_be_shorter && recovered.has_loss())),
@@ -104,20 +108,20 @@ impl History {
         }
     }
 
-    /// Appends records in view `round`, and ends with a clean stop or a power loss.
+    /// Appends records in view `round`, and ends with a clean shutdown or a power loss.
     fn run(&mut self, harness: &mut Harness, round: u64) {
         harness.journal.promise(view(round));
         self.settle(harness);
         self.promised = view(round);
         self.acknowledged_at_identity = self.acknowledged.clone();
         let mut base = harness.recovered.base.0;
-        for _ in 0..self.random.random_range(0..40) {
-            let index = base + self.random.random_range(1..30);
+        for _ in 0..self.rng.random_range(0..40) {
+            let index = base + self.rng.random_range(1..30);
             harness.append(accepted(round, index));
             self.acknowledged.insert(index, round);
-            if self.random.random() {
+            if self.rng.random() {
                 self.settle(harness);
-            } else if self.random.random_ratio(1, 15) {
+            } else if self.rng.random_ratio(1, 15) {
                 base += 30;
                 harness.build_snapshot(base);
                 self.settle(harness);
@@ -126,29 +130,29 @@ impl History {
             }
         }
         self.settle(harness);
-        if self.random.random() {
+        if self.rng.random() {
             harness.begin_close();
             return self.settle(harness);
         }
-        (0..self.random.random_range(0..5)).for_each(|above| harness.append(accepted(round, base + 1 + above)));
+        (0..self.rng.random_range(0..5)).for_each(|distance| harness.append(accepted(round, base + 1 + distance)));
         harness.flush();
         for output in &harness.pending {
             let Output::Disk { action: DiskAction::Write { file, writes }, .. } = output else { continue };
             for (offset, bytes) in writes {
-                let kept = (*offset..).step_by(128).zip(bytes.chunks(128)).filter(|_| self.random.random_bool(0.7));
-                kept.for_each(|(offset, piece)| harness.disk.write(*file, offset, piece));
+                let surviving = (*offset..).step_by(128).zip(bytes.chunks(128)).filter(|_| self.rng.random_bool(0.7));
+                surviving.for_each(|(offset, chunk)| harness.disk.write(*file, offset, chunk));
             }
         }
     }
 }
 
-/// Returns the number of starts on a damaged disk that needed no exception.
+/// Runs one random history. Returns the number of starts on a corrupt disk that passed without needing an exception.
 fn run_history(seed: u64) -> u64 {
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let records = if seed.is_multiple_of(4) { 2 } else { random.random_range(4..70) };
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let records = if seed.is_multiple_of(4) { 2 } else { rng.random_range(4..70) };
     let options = JournalOptions { seal: Seal::Eager, ..options(records, 2 * BLOCK as u64) };
     let mut history = History {
-        random,
+        rng,
         disk: Disk::formatted(),
         versions: vec![Disk::formatted()],
         acknowledged: BTreeMap::new(),
@@ -160,24 +164,24 @@ fn run_history(seed: u64) -> u64 {
     let mut corrupted_starts = 0;
     for round in 1..=6 {
         let mut corrupted = history.disk.clone();
-        let faults = if round > 1 { history.random.random_range(0..4) } else { 0 };
-        let gone_back: Vec<FileId> = (0..faults).filter_map(|_| history.corrupt(&mut corrupted)).collect();
-        // A member that refuses to start loses nothing in silence. Its files come back.
+        let faults = if round > 1 { history.rng.random_range(0..4) } else { 0 };
+        let reverted: Vec<FileId> = (0..faults).filter_map(|_| history.corrupt(&mut corrupted)).collect();
+        // A member that refuses to start loses nothing silently. The next start gets the files without these faults.
         let Ok((_, recovered)) = open(&mut corrupted, &options) else {
             assert!(faults > 0 || !has_no_corruption, "seed {seed}: a refusal without damage");
             continue;
         };
         has_no_corruption &= corrupted == history.disk;
-        let is_whole = !recovered.has_loss() && recovered.entries.iter().all(|entry| entry.unknown.is_none());
-        assert!(is_whole || !has_no_corruption, "seed {seed}: a loss without damage");
-        if !history.check(&corrupted, &gone_back, &recovered).unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
+        let is_complete = !recovered.has_loss() && recovered.entries.iter().all(|entry| entry.unknown.is_none());
+        assert!(is_complete || !has_no_corruption, "seed {seed}: a loss without damage");
+        if !history.check(&corrupted, &reverted, &recovered).unwrap_or_else(|error| panic!("seed {seed}: {error}")) {
             break;
         }
         corrupted_starts += u64::from(!has_no_corruption);
         let mut harness = Harness::open(corrupted.clone(), &options);
         history.run(&mut harness, round);
         let is_unchanged = |file: &FileId| harness.disk.files.get(file) == corrupted.files.get(file);
-        history.disk.files.retain(|file, _| is_unchanged(file) && history.random.random());
+        history.disk.files.retain(|file, _| is_unchanged(file) && history.rng.random());
         harness.disk.files.append(&mut history.disk.files);
         history.disk = harness.disk;
     }
@@ -185,12 +189,12 @@ fn run_history(seed: u64) -> u64 {
 }
 
 #[test]
-fn nothing_is_lost_in_silence() {
+fn nothing_is_lost_silently() {
     assert!((0..500).map(run_history).sum::<u64>() > 1000);
 }
 
 #[test]
 #[ignore = "nightly"]
-fn nothing_is_lost_in_silence_in_many_histories() {
+fn nothing_is_lost_silently_in_many_histories() {
     assert!((0..100_000).map(run_history).sum::<u64>() > 200_000);
 }

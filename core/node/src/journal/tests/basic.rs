@@ -30,12 +30,12 @@ fn written_records_are_read_back() {
         assert_eq!(harness.recovered.identity.incarnation.0, incarnation);
         assert_eq!(harness.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(harness.recovered.commit_index, Index(1));
-        let [one, two, three] = &harness.recovered.entries[..] else { unreachable!() };
-        assert!(one.committed && !two.committed && three.committed);
-        assert!(one.certain && two.certain && three.certain);
-        assert_eq!(one.accepted, Some((view(1), batch(1001, 8))));
-        assert_eq!(two.accepted, Some((view(1), batch(1002, 8))));
-        assert_eq!(three.accepted, Some((View::ZERO, batch(9, 10_000))));
+        let [first, second, third] = &harness.recovered.entries[..] else { unreachable!() };
+        assert!(first.committed && !second.committed && third.committed);
+        assert!(first.certain && second.certain && third.certain);
+        assert_eq!(first.accepted, Some((view(1), batch(1001, 8))));
+        assert_eq!(second.accepted, Some((view(1), batch(1002, 8))));
+        assert_eq!(third.accepted, Some((View::ZERO, batch(9, 10_000))));
         assert!(!harness.recovered.has_loss());
     }
 }

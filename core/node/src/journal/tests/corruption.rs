@@ -31,7 +31,7 @@ impl Run {
         Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1), written: Vec::new() }
     }
 
-    /// Does one thing: completes a disk operation, flushes, continues the snapshot, or performs the next of `actions`.
+    /// Takes one step: completes a disk operation, flushes, continues the snapshot, or performs the next of `actions`.
     /// Returns false if nothing is left to do.
     fn step(&mut self, actions: &mut impl Iterator<Item = Action>) -> bool {
         let mut out = Vec::new();
@@ -111,17 +111,17 @@ fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularit
                 for header in record_headers(&disk, file, segment_records) {
                     let mut corrupted = disk.clone();
                     corrupted.write(file, header.offset, &vec![0x55; (header.end() - header.offset) as usize]);
-                    let (_, mut found) = open(&mut corrupted, options).unwrap();
-                    found.identity = clean.identity.clone();
-                    assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?}");
-                    assert!(!found.has_loss(), "no loss: the intact slot identifies {header:?}");
-                    identified += usize::from(found != clean);
+                    let (_, mut recovered) = open(&mut corrupted, options).unwrap();
+                    recovered.identity = clean.identity.clone();
+                    assert_eq!(check_recovered(&clean, &written, &recovered), Ok(()), "{header:?}");
+                    assert!(!recovered.has_loss(), "no loss: the intact slot identifies {header:?}");
+                    identified += usize::from(recovered != clean);
 
                     corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT_BYTES]);
-                    let (_, mut found) = open(&mut corrupted, options).unwrap();
-                    found.identity = clean.identity.clone();
-                    assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?} and its slot");
-                    lost += usize::from(found.has_loss());
+                    let (_, mut recovered) = open(&mut corrupted, options).unwrap();
+                    recovered.identity = clean.identity.clone();
+                    assert_eq!(check_recovered(&clean, &written, &recovered), Ok(()), "{header:?} and its slot");
+                    lost += usize::from(recovered.has_loss());
                 }
             }
         }

@@ -1,10 +1,10 @@
-//! Damage to a log while its node is down, from single bits to whole files. The journal must still open, and must
-//! return only records that were written. Recovery must report every lost record: as `unknown` if it can still identify
-//! the record, and otherwise by the flag `loss`. Opening the journal a second time must recover the same state.
+//! Corrupts a log while its node is down, from single bits to whole files. The journal must still open, and must return
+//! only records that were written. Recovery must report every lost record: as `unknown` if it can still identify the
+//! record, and otherwise through `has_loss`. Opening the journal a second time must recover the same state.
 
 use super::*;
 
-/// A kind of damage, and its position.
+/// A kind of corruption, and its position.
 #[derive(Clone, Debug)]
 enum Corruption {
     Flip { file: FileId, offset: u64, bits: u8 },
@@ -68,8 +68,8 @@ fn populated_harness(options: &JournalOptions) -> Harness {
     harness
 }
 
-/// Checks that the state recovered from a damaged disk is correct, and that nothing is missing unless recovery reports
-/// the damage. `clean` is the state recovered from the same disk without the damage.
+/// Checks that the state recovered from a corrupt disk is correct, and that nothing is missing unless recovery reports
+/// the corruption. `clean` is the state recovered from the same disk without the corruption.
 pub(super) fn check_recovered(
     clean: &Recovered,
     written: &[(Index, Batch)],
@@ -113,7 +113,7 @@ pub(super) fn check_recovered(
     Ok(())
 }
 
-/// An undamaged directory.
+/// An intact data directory.
 struct Fixture {
     options: JournalOptions,
     disk: Disk,
@@ -130,19 +130,20 @@ impl Fixture {
         Self { options, disk, clean, written }
     }
 
-    /// Damages the disk, runs the journal until it is ready, and reopens it. Returns whether the damage was noticed.
-    fn check(&self, damages: &[Corruption]) -> bool {
+    /// Corrupts the disk, runs the journal until it is ready, and reopens it. Returns whether the corruption was
+    /// noticed.
+    fn check(&self, corruptions: &[Corruption]) -> bool {
         let mut disk = self.disk.clone();
-        damages.iter().for_each(|corruption| disk.corrupt(corruption));
+        corruptions.iter().for_each(|corruption| disk.corrupt(corruption));
         let first = Harness::open_until_ready(disk, &self.options);
         if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
-            panic!("{rule}: {damages:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
+            panic!("{rule}: {corruptions:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
         }
         let second = Harness::open(first.disk, &self.options).recovered;
         let same = second.entries == first.recovered.entries && second.commit_index == first.recovered.commit_index;
         assert!(
             same && second.has_loss() == first.recovered.has_loss(),
-            "{damages:?}: {:#?}\nthen\n{second:#?}",
+            "{corruptions:?}: {:#?}\nthen\n{second:#?}",
             first.recovered
         );
         first.recovered != self.clean
@@ -166,11 +167,11 @@ fn two_flipped_bits_are_noticed_too() {
     let positions = fixture.disk.significant_bytes();
     let mut noticed = 0;
     for pair in 0..3000_usize {
-        let damages = [pair * 7919, pair * 104_729 + 5].map(|draw| {
-            let (file, offset) = positions[draw % positions.len()];
-            Corruption::Flip { file, offset, bits: 1 << (draw % 8) }
+        let corruptions = [pair * 7919, pair * 104_729 + 5].map(|pseudorandom| {
+            let (file, offset) = positions[pseudorandom % positions.len()];
+            Corruption::Flip { file, offset, bits: 1 << (pseudorandom % 8) }
         });
-        noticed += usize::from(fixture.check(&damages));
+        noticed += usize::from(fixture.check(&corruptions));
     }
     assert!(noticed > 500, "{noticed}");
 }
@@ -185,16 +186,16 @@ fn corrupted_ranges_of_any_size_are_detected() {
             for offset in (0..content.len() as u64).step_by(length.clamp(72, 4096)) {
                 let file = *file;
                 let length = length as u64;
-                let mut damages = Vec::new();
+                let mut corruptions = Vec::new();
                 if file != FileId::Identity || length <= 4096 {
-                    damages.push(Corruption::Fill { file, offset, length, byte: 0xA5 });
-                    damages.push(Corruption::Fill { file, offset, length, byte: 0 });
+                    corruptions.push(Corruption::Fill { file, offset, length, byte: 0xA5 });
+                    corruptions.push(Corruption::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {
-                    damages.push(Corruption::Unreadable { file, offset, length });
-                    damages.push(Corruption::Truncated { file, length: offset });
+                    corruptions.push(Corruption::Unreadable { file, offset, length });
+                    corruptions.push(Corruption::Truncated { file, length: offset });
                 }
-                for corruption in damages {
+                for corruption in corruptions {
                     noticed += usize::from(fixture.check(&[corruption]));
                 }
             }

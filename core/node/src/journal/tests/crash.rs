@@ -1,6 +1,6 @@
 //! Crash tests: a crash at every point, twice in a row. A process crash keeps unsynced writes in the page cache; a
-//! power failure loses any part of them. The recovered log must always be a prefix of the records appended, and
-//! contain every acknowledged one. Nothing is corrupt here, so recovery must not report any damaged or lost record.
+//! power failure loses any part of them. The recovered log must always be a prefix of the records appended, and contain
+//! every acknowledged one. Nothing is corrupt here, so recovery must not report any corrupt or lost record.
 //!
 //! A *slot* is the second copy of a record's header, in the id table of a segment. A *block* is a part of a snapshot.
 
@@ -17,7 +17,7 @@ pub(super) struct CachedDisk {
     failed_sync_atoms: Vec<Atom>,
 }
 
-/// A piece of a write that reaches the disk entirely or not at all.
+/// A part of a write that reaches the disk entirely or not at all.
 #[derive(Clone)]
 struct Atom {
     file: FileId,
@@ -212,7 +212,7 @@ pub(super) fn half_seal_interval(options: &JournalOptions) -> Nanos {
     Nanos(options.seal_delay_under_load().0.div_ceil(2))
 }
 
-/// Writes the next of the snapshot's three blocks, or completes (seals) the snapshot after the last block.
+/// Writes the next of the snapshot's three blocks, or finalizes the snapshot after the last block.
 pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     match journal.partial_snapshot().expect("a snapshot is being written").length {
         length @ (0 | 64) => journal.add_block(&[length as u8; 64]),
@@ -238,11 +238,11 @@ struct History {
     /// The index of the last snapshot that was started.
     started_snapshot: Index,
     /// The index of the last snapshot that the journal has reported as complete.
-    sealed_snapshot: Index,
+    finalized_snapshot: Index,
 }
 
-/// What recovery must return for an undamaged journal with exactly these records: the entries and the commit index.
-/// Each entry has its view, its batch, and whether it is committed.
+/// What recovery must return for an intact journal with exactly these records: the entries and the commit index. Each
+/// entry has its view, its batch, and whether it is committed.
 fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     let mut entries: BTreeMap<Index, (View, Batch, bool)> = BTreeMap::new();
     let mut last_committed = Index(0);
@@ -285,7 +285,7 @@ impl History {
             requested_promise: View::ZERO,
             incarnation: 0,
             started_snapshot: Index::ZERO,
-            sealed_snapshot: Index::ZERO,
+            finalized_snapshot: Index::ZERO,
         }
     }
 
@@ -297,8 +297,8 @@ impl History {
     fn check_after_reopen(&mut self, recovered: &Recovered) {
         assert!(!recovered.has_loss(), "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
-        assert!(self.sealed_snapshot <= recovered.base && recovered.base <= self.started_snapshot, "{recovered:?}");
-        let snapshot = recovered.snapshot.map_or(Index::ZERO, |seal| seal.index);
+        assert!(self.finalized_snapshot <= recovered.base && recovered.base <= self.started_snapshot, "{recovered:?}");
+        let snapshot = recovered.snapshot.map_or(Index::ZERO, |meta| meta.index);
         assert_eq!(snapshot, recovered.base, "the snapshot at the log's base is readable");
         let prefix =
             (self.acknowledged..=self.records.len()).find(|length| matches_model(recovered, &self.records[..*length]));
@@ -394,7 +394,7 @@ impl Explorer {
                 history.acknowledged = history.acknowledged.max(recovered_length(&recovered, &history));
                 history.promised = recovered.identity.promised;
             }
-            history.sealed_snapshot = journal.take_finalized().map_or(history.sealed_snapshot, |seal| seal.index);
+            history.finalized_snapshot = journal.take_finalized().map_or(history.finalized_snapshot, |meta| meta.index);
             while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
                 let (_, length, promised) = tickets.pop_front().expect("the queue is not empty");
                 history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..length]));

@@ -21,7 +21,7 @@ impl Harness {
     }
 
     /// Starts snapshot 1 and abandons it at once, so that its file is first created and then removed.
-    fn draft_and_abandon(&mut self) {
+    fn start_and_abandon_snapshot(&mut self) {
         self.build_snapshot(1);
         let mut out = Vec::new();
         self.journal.abandon_snapshot(&mut out);
@@ -146,7 +146,7 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
 #[test]
 fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
-    harness.draft_and_abandon();
+    harness.start_and_abandon_snapshot();
     assert!(harness.fail(DiskError::Full).is_ok());
     assert!(!harness.journal.take_abandoned_snapshot());
 }
@@ -154,7 +154,7 @@ fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
 #[test]
 fn removal_on_full_disk_is_retried() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
-    harness.draft_and_abandon();
+    harness.start_and_abandon_snapshot();
     harness.step();
     assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
     harness.fail(DiskError::Full).unwrap();
@@ -172,7 +172,7 @@ fn removal_on_full_disk_is_retried() {
 fn a_removal_that_failed_succeeds_once_there_is_space() {
     let mut harness = with_half_full_segment();
     let creation = harness.pending.pop_back();
-    harness.draft_and_abandon();
+    harness.start_and_abandon_snapshot();
     harness.step();
     assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
     harness.fail(DiskError::Full).unwrap();

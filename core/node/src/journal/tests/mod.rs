@@ -101,8 +101,8 @@ const NONCE: DataDirectoryId = DataDirectoryId(0x1234_5678_9abc_def0_0fed_cba9_8
 
 fn configuration() -> Configuration {
     let members = vec![NodeId(0), NodeId(1), NodeId(2)];
-    let draft = ConfigurationSpec { members, history_bytes: 256 << 20, ..Default::default() };
-    Configuration::new(draft).unwrap()
+    let spec = ConfigurationSpec { members, history_bytes: 256 << 20, ..Default::default() };
+    Configuration::new(spec).unwrap()
 }
 
 /// Options for segments that hold `records` records, in a data area of `bytes` bytes.
@@ -211,7 +211,7 @@ impl Harness {
         self.pending.extend(out);
     }
 
-    /// Stops cleanly.
+    /// Shuts the journal down cleanly.
     fn close(&mut self) {
         self.run_until_idle();
         self.begin_close();

@@ -1,4 +1,4 @@
-//! Tests of opening a directory: which node may open a directory, which damage the identity file survives, and what
+//! Tests of opening a directory: which node may open a directory, which corruption the identity file survives, and what
 //! the error messages say.
 
 use super::{
@@ -216,21 +216,21 @@ fn bootstrap_survives_restart() {
 #[test]
 fn differing_slots_are_corruption_unless_an_interrupted_update_could_explain_them() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
-    let reported_after_damaging = |slots: &[usize]| {
+    let reported_after_corrupting = |slots: &[usize]| {
         let mut image = image.clone();
         slots.iter().for_each(|slot| image[slot * BLOCK_BYTES + 100] ^= 1 + *slot as u8);
         corrupted_slots(&image)
     };
-    assert!(reported_after_damaging(&[]).is_empty());
-    assert_eq!((reported_after_damaging(&[0]), reported_after_damaging(&[4, 5])), (vec![], vec![]));
-    assert_eq!((reported_after_damaging(&[1, 2]), reported_after_damaging(&[3, 4])), (vec![], vec![]));
-    assert_eq!((reported_after_damaging(&[1, 5]), reported_after_damaging(&[2, 3])), (vec![1, 5], vec![2, 3]));
+    assert!(reported_after_corrupting(&[]).is_empty());
+    assert_eq!((reported_after_corrupting(&[0]), reported_after_corrupting(&[4, 5])), (vec![], vec![]));
+    assert_eq!((reported_after_corrupting(&[1, 2]), reported_after_corrupting(&[3, 4])), (vec![], vec![]));
+    assert_eq!((reported_after_corrupting(&[1, 5]), reported_after_corrupting(&[2, 3])), (vec![1, 5], vec![2, 3]));
 }
 
 #[test]
 fn identity_with_impossible_values_is_unreadable() {
     const HUGE: u64 = u64::MAX / 2;
-    const SEAL: SnapshotMeta =
+    const META: SnapshotMeta =
         SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 1, checksum: 0 };
     let is_readable = |change: fn(&mut StoredIdentity)| {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
@@ -239,17 +239,17 @@ fn identity_with_impossible_values_is_unreadable() {
         harness.settle();
         identity_of(&harness.disk.files[&FileId::Identity]).is_ok()
     };
-    assert!(is_readable(|stored| stored.snapshot = Some(SEAL)));
+    assert!(is_readable(|stored| stored.snapshot = Some(META)));
     assert!(!is_readable(|stored| stored.oldest_segment = 0));
     assert!(!is_readable(|stored| stored.oldest_segment = stored.newest_segment() + 1));
     assert!(!is_readable(|stored| stored.identity.incarnation = Incarnation(HUGE)));
     assert!(!is_readable(|stored| stored.identity.promised = View::first_of(Epoch(1))));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { index: Index(HUGE), ..SEAL })));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { length: HUGE, ..SEAL })));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { block: 0, ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { index: Index(HUGE), ..META })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { length: HUGE, ..META })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { block: 0, ..META })));
 }
 
-/// A directory is *unfinished* if its formatting was interrupted. Such a directory is formatted again, so a damaged
+/// A directory is *unfinished* if its formatting was interrupted. Such a directory is formatted again, so a corrupt
 /// identity must never count as unfinished.
 #[test]
 fn only_a_blank_or_truncated_identity_is_unfinished() {
@@ -280,7 +280,7 @@ fn a_sealed_disk_opens_only_for_recovery() {
     let recovered = Journal::open(NODE, configuration().genesis_hash(), options.clone(), &mut unsealed);
     assert_eq!(recovered, open(&mut harness.disk, &options));
 
-    // A disk without a seal is read unchanged, even if it is damaged.
+    // A disk without a seal is read unchanged, even if it is corrupt.
     harness.disk.write(FileId::Identity, (SLOTS * BLOCK_BYTES) as u64, b"more");
     let files = harness.disk.files();
     let mut unsealed = UnsealedDisk::new(&mut harness.disk);

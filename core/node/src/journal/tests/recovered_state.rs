@@ -1,5 +1,6 @@
-//! Tests of the state that recovery finds for each index after damage. They cover commit indexes, corrupt records, and
-//! the repair of an incomplete log. A corrupt record is *unknown* if it can still be identified, and a *loss* if not.
+//! Tests of the state that recovery finds for each index after corruption. They cover commit indexes, corrupt records,
+//! and the repair of an incomplete log. A corrupt record is *unknown* if it can still be identified, and a *loss* if
+//! not.
 
 use super::{
     super::{
@@ -156,7 +157,8 @@ fn a_commit_index_record_commits_the_records_before_it() {
     // The record of the batch that was committed at index 1 is gone.
     let chosen = [(Index(1), batch(7, 8)), (Index(2), batch(1002, 8))];
     check(
-        [accepted(1, 1), commit_index(1), accepted(1, 2), commit_index(2)].map(|it| intact(with_hash(it, &chosen))),
+        [accepted(1, 1), commit_index(1), accepted(1, 2), commit_index(2)]
+            .map(|record| intact(with_hash(record, &chosen))),
         expect![[r#"
             commit index 2
             1: 1001 in 1.n1
@@ -236,7 +238,7 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
     );
 }
 
-/// Damages both the header of a record and the copy of that header in its id slot, so that the record cannot be
+/// Corrupts both the header of a record and the copy of that header in its id slot, so that the record cannot be
 /// identified. The slot must already be on the disk.
 fn destroy_record(disk: &mut Disk, segment: u64, segment_records: u32, ordinal: u32) {
     let file = FileId::Segment(segment);
@@ -271,9 +273,9 @@ fn a_lost_tail_needs_a_bound_and_the_commits_up_to_it() {
     assert_eq!(lost_through(&harness), Index(3), "new damage to the old file");
     harness.snapshot(2);
     assert!(harness.disk.files.contains_key(&FileId::Segment(1)));
-    let mut again = harness.clone();
-    again.disk.files.remove(&FileId::Segment(2));
-    assert_eq!(lost_through(&again), Index::MAX, "another lost tail needs a new bound");
+    let mut second_loss = harness.clone();
+    second_loss.disk.files.remove(&FileId::Segment(2));
+    assert_eq!(lost_through(&second_loss), Index::MAX, "another lost tail needs a new bound");
     harness.snapshot(3);
     assert!(lost_through(&harness) == Index::ZERO && !harness.disk.files.contains_key(&FileId::Segment(1)));
 }
@@ -294,7 +296,7 @@ fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
     }
 }
 
-/// A segment with a lost tail stays open, so no count of records cuts the torn write off.
+/// A segment with a lost tail stays open, so the manifest has no final record count that would exclude the torn write.
 #[test]
 fn a_record_behind_a_torn_one_stays_dropped_in_a_segment_with_a_lost_tail() {
     let options = options(32, 4096);
@@ -350,8 +352,8 @@ fn an_open_segment_from_before_the_last_start_has_lost_its_tail() {
     assert_eq!(harness.reopen(&options).recovered.lost_through, Index::MAX);
 }
 
-/// The spare segment is away for one start, so the next incarnation creates and fills a new file of that name. Then the
-/// empty spare returns.
+/// The file of the next segment, created in advance, is missing during one start, so the next incarnation creates and
+/// fills a new file of that name. Then the old, empty file reappears.
 #[test]
 fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
     let options = options(4, 4096);
@@ -388,7 +390,7 @@ fn the_segment_of_a_clone_is_a_loss() {
     );
 }
 
-/// With the old identity, the member would take its newest segment for a leftover, and overwrite it.
+/// With the old identity, the member would mistake its newest segment for a leftover, and overwrite it.
 #[test]
 fn an_identity_from_before_the_newest_used_segment_is_rejected() {
     for restarts in [false, true] {
@@ -415,7 +417,7 @@ fn an_identity_from_before_the_creation_of_an_unused_segment_is_rejected() {
     let old_identity = harness.disk.files[&FileId::Identity].clone();
     harness.journal.promise(view(7));
     harness.settle();
-    // This record needs a larger segment. The member crashes once that exists.
+    // This record needs a larger segment. The member crashes as soon as that segment exists.
     harness.append(Record::Accepted { view: view(7), index: Index(1), batch: batch(1, 64 << 10) });
     harness.flush();
     assert!(harness.step() && harness.disk.files.contains_key(&FileId::Segment(2)));
@@ -454,7 +456,7 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
 }
 
 /// With lazy sealing, recovery can identify a corrupt record only if the journal was idle long enough to write the
-/// record's id slot. Otherwise a single damaged record counts as a torn write.
+/// record's id slot. Otherwise a single corrupt record counts as a torn write.
 #[test]
 fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);

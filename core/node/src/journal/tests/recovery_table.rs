@@ -1,4 +1,4 @@
-//! Tests of recovery's decision table. Each combination of its inputs is produced by damaging a real log.
+//! Tests of recovery's decision table. Each combination of its inputs is produced by corrupting a real log.
 //!
 //! A *round* is one group commit. A record's *slot* is a second copy of the record's header, elsewhere in the segment.
 //! `accepted(v, i)` is the record of an acceptance in view `v` at index `i`.
@@ -32,7 +32,7 @@ fn record_bytes() -> u64 {
     footprint(batch(1001, 8).bytes().len() as u64)
 }
 
-/// Writes three rounds of one record each. Then damages the second record as `body` says, and its slot as `slot` says,
+/// Writes three rounds of one record each. Then corrupts the second record as `body` says, and its slot as `slot` says,
 /// and recovers the journal. With `has_later_round`, the third round remains, which proves that the second round was
 /// durable. Otherwise the third round is removed.
 fn recover_corrupted(body: RecordCorruption, slot: SlotCorruption, has_later_round: bool) -> Recovered {

@@ -6,8 +6,8 @@
 use super::*;
 use crate::journal::{Fact, durable_extents, extents, facts};
 
-/// For each pending disk operation, its file and the number of pieces (byte ranges) that it writes. The number is 0 for
-/// an operation that creates a file.
+/// For each pending disk operation, its file and the number of byte ranges that it writes. The number is 0 for an
+/// operation that creates a file.
 fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
     let summarize = |output: &Output| match output {
         Output::Disk { action: DiskAction::Write { file, writes }, .. } => (*file, writes.len()),
@@ -153,7 +153,7 @@ fn the_wait_for_a_new_segment_starts_when_the_segment_is_needed() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
     harness.run_until_idle();
-    // This record is larger than the segment created in advance, so that segment is created again, with more room.
+    // This record is larger than the segment created in advance, so that segment is created again, with a larger size.
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
     harness.now = Time(1_000_000_000);
     harness.flush();

@@ -1,4 +1,4 @@
-//! Randomized tests of damage that comes and goes, as with a loose cable or a file that an operator puts back.
+//! Randomized tests of transient corruption, as with a loose cable or a file that an operator puts back.
 //!
 //! The meaning of a commit index record depends on the records before it. Yet the commit index record must commit the
 //! same batches each time the journal is opened. This must hold no matter which of the earlier records were readable
@@ -17,8 +17,8 @@ use rand_chacha::ChaCha8Rng;
 
 const SEGMENT_RECORDS: u32 = 12;
 
-/// Damage that recovery is guaranteed to detect. A record is *sealed* once its slot is durable. The slot is a second
-/// copy of the record's header, in the segment's id table.
+/// Corruption that recovery is guaranteed to detect. A record is *sealed* once its slot is durable. The slot is a
+/// second copy of the record's header, in the segment's id table.
 #[derive(Clone, Copy, Debug)]
 enum Corruption {
     /// A whole segment file is missing.
@@ -31,8 +31,8 @@ enum Corruption {
 
 /// The life of a member that repeatedly opens its journal, uses the journal as a replica would, and crashes.
 struct History {
-    random: ChaCha8Rng,
-    /// The undamaged disk.
+    rng: ChaCha8Rng,
+    /// The disk without the corruption.
     disk: Disk,
     corruption: Vec<Corruption>,
     /// The batch of each index that the member has ever considered committed, from index 1 on.
@@ -43,7 +43,7 @@ struct History {
 }
 
 impl History {
-    /// Opens the journal from a damaged copy of the disk. Later writes go to the undamaged disk.
+    /// Opens the journal from a corrupted copy of the disk. Later writes go to the intact disk.
     fn open(&self) -> Harness {
         let mut corrupted = self.disk.clone();
         for corruption in &self.corruption {
@@ -64,15 +64,15 @@ impl History {
         Harness { disk: self.disk.clone(), ..Harness::open(corrupted, &options(SEGMENT_RECORDS, 4096)) }
     }
 
-    /// Heals some of the damage, and adds new damage to the newest segments.
+    /// Removes some of the corruption, and adds new corruption to the newest segments.
     fn move_corruption(&mut self, newest: u64) {
-        self.corruption.retain(|_| self.random.random_bool(0.4));
-        for _ in 0..self.random.random_range(0..3) {
-            let segment = newest.saturating_sub(self.random.random_range(0..3)).max(1);
-            let offset = slot_offset(self.random.random_range(0..SEGMENT_RECORDS / 2));
+        self.corruption.retain(|_| self.rng.random_bool(0.4));
+        for _ in 0..self.rng.random_range(0..3) {
+            let segment = newest.saturating_sub(self.rng.random_range(0..3)).max(1);
+            let offset = slot_offset(self.rng.random_range(0..SEGMENT_RECORDS / 2));
             let slot =
                 Header::decode(SLOT_MAGIC, &self.disk.read(FileId::Segment(segment), offset, SLOT_BYTES).unwrap());
-            self.corruption.extend(match self.random.random_range(0..4) {
+            self.corruption.extend(match self.rng.random_range(0..4) {
                 0 => Some(Corruption::Segment(segment)),
                 1 => slot.map(Corruption::Body),
                 _ => slot.map(Corruption::Record),
@@ -96,11 +96,11 @@ impl History {
         let mut log: BTreeMap<u64, RecoveredEntry> =
             harness.recovered.entries.iter().map(|entry| (entry.index.0, entry.clone())).collect();
         let mut repair_target = harness.recovered.has_loss().then_some(self.last_index);
-        for _ in 0..self.random.random_range(0..12) {
-            let first_open = (1..).find(|index| !log.get(index).is_some_and(|entry| entry.committed)).unwrap();
-            match self.random.random_range(0..8) {
-                0 | 1 => self.accept(&mut harness, &mut log, first_open),
-                2..5 => self.commit(&mut harness, &mut log, first_open),
+        for _ in 0..self.rng.random_range(0..12) {
+            let first_uncommitted = (1..).find(|index| !log.get(index).is_some_and(|entry| entry.committed)).unwrap();
+            match self.rng.random_range(0..8) {
+                0 | 1 => self.accept(&mut harness, &mut log, first_uncommitted),
+                2..5 => self.commit(&mut harness, &mut log, first_uncommitted),
                 5 => harness.journal.promise(view(harness.journal.identity().promised.round + 1)),
                 6 => harness.settle(),
                 _ => {
@@ -108,18 +108,19 @@ impl History {
                     harness.run_until_idle();
                 }
             }
-            if repair_target.take_if(|target| first_open > *target).is_some() {
+            if repair_target.take_if(|target| first_uncommitted > *target).is_some() {
                 log.values_mut().for_each(|entry| entry.certain = true);
-                harness.append(self.commit_record(first_open - 1));
-                harness.journal.bound_loss(Index(first_open - 1));
+                harness.append(self.commit_record(first_uncommitted - 1));
+                harness.journal.bound_loss(Index(first_uncommitted - 1));
             }
         }
         self.crash(harness);
     }
 
-    fn accept(&mut self, harness: &mut Harness, log: &mut BTreeMap<u64, RecoveredEntry>, first_open: u64) {
-        let index = Index(first_open + self.random.random_range(0..2));
-        let is_decided = |entry: &RecoveredEntry| entry.committed || entry.unknown.is_some_and(|lost| lost.committed);
+    fn accept(&mut self, harness: &mut Harness, log: &mut BTreeMap<u64, RecoveredEntry>, first_uncommitted: u64) {
+        let index = Index(first_uncommitted + self.rng.random_range(0..2));
+        let is_decided =
+            |entry: &RecoveredEntry| entry.committed || entry.unknown.is_some_and(|unknown| unknown.committed);
         if log.get(&index.0).is_some_and(is_decided) {
             return;
         }
@@ -158,7 +159,7 @@ impl History {
                 continue;
             };
             for (offset, bytes) in writes {
-                let torn_bytes = if self.random.random() { self.random.random_range(0..bytes.len()) } else { 0 };
+                let torn_bytes = if self.rng.random() { self.rng.random_range(0..bytes.len()) } else { 0 };
                 harness.disk.write(file, offset + torn_bytes as u64, &bytes[torn_bytes..]);
             }
         }
@@ -196,16 +197,16 @@ fn only_chosen_batches_are_committed_when_corruption_comes_and_goes_in_many_seed
 
 fn check_histories(seeds: u64) {
     let fails = |seed: &u64| {
-        let random = ChaCha8Rng::seed_from_u64(*seed);
+        let rng = ChaCha8Rng::seed_from_u64(*seed);
         let disk = Disk::formatted();
-        let mut history = History { random, disk, corruption: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
-        let mut was_whole = false;
+        let mut history = History { rng, disk, corruption: vec![], chosen: vec![], last_index: 0, batches_built: 0 };
+        let mut was_complete = false;
         (0..8).any(|_| {
             let harness = history.open();
             let has_no_corruption = history.corruption.is_empty();
             let loss = harness.recovered.has_loss();
-            let is_correct = history.is_correct(&harness.recovered) && !(was_whole && has_no_corruption && loss);
-            was_whole = has_no_corruption && !loss;
+            let is_correct = history.is_correct(&harness.recovered) && !(was_complete && has_no_corruption && loss);
+            was_complete = has_no_corruption && !loss;
             history.run(harness);
             !is_correct
         })

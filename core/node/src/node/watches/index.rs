@@ -11,14 +11,15 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 
-/// The index compares bounds with each other at every change, so it gets only this many bytes of them.
+/// Bounds are truncated to this many bytes, because the index compares them with each other at every change.
 const BOUND_BYTES_MAX: usize = 1 << 10;
-/// An insertion never rebuilds the index for this many recent intervals.
+/// An insertion does not rebuild the index while there are at most this many recent intervals.
 const RECENT_MIN: usize = 8;
 /// A rebuild costs as much as this many visits for each interval.
 const REBUILD_VISITS: usize = 8;
 
-/// An interval with short bounds that contains `keys`. A watch that is woken in vain finds no events.
+/// An interval that contains `keys`, with bounds of at most [`BOUND_BYTES_MAX`] bytes. A wider interval is harmless,
+/// because a watch that is woken unnecessarily just finds no events.
 pub(super) fn widened(keys: &KeyRange) -> KeyRange {
     let cut = |bound: &[u8]| bound[..bound.len().min(BOUND_BYTES_MAX)].to_vec();
     let end = match &keys.end {
@@ -129,7 +130,11 @@ impl<W: Ord + Copy> KeyIndex<W> {
 
     pub fn audit(&self) -> AuditResult {
         let intervals = self.sorted.iter().chain(&self.recent);
-        audit::compare("empty intervals", self.empty_intervals, intervals.filter(|it| it.watchers.is_empty()).count())
+        audit::compare(
+            "empty intervals",
+            self.empty_intervals,
+            intervals.filter(|interval| interval.watchers.is_empty()).count(),
+        )
     }
 
     /// Starts a search for several keys.
@@ -142,7 +147,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.sorted.append(&mut self.recent);
         self.sorted.retain(|interval| !interval.watchers.is_empty());
         // The old part is already sorted, which makes this sort fast.
-        self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
+        self.sorted.sort_by(|left, right| left.keys.cmp(&right.keys));
         self.empty_intervals = 0;
         self.avoidable_visits = 0;
         self.compute_last_ending(0, self.sorted.len());
@@ -172,9 +177,9 @@ impl<W: Ord + Copy> KeyIndex<W> {
 
     fn last_ending_of(&self, candidates: [Option<usize>; 3]) -> Option<usize> {
         let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
-        candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
-            (Some(one), Some(other)) => one.cmp(other),
-            (one, other) => one.is_none().cmp(&other.is_none()),
+        candidates.into_iter().flatten().max_by(|left, right| match (end_of(left), end_of(right)) {
+            (Some(left), Some(right)) => left.cmp(right),
+            (left, right) => left.is_none().cmp(&right.is_none()),
         })
     }
 
@@ -196,7 +201,7 @@ pub(super) struct Search<'i, W> {
 impl<W: Ord + Copy> Search<'_, W> {
     /// Calls `visit` for each watcher whose interval contains `key`. Skips intervals that this search has found before.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
-        // A rebuild is due once the visits that it would save have cost as much.
+        // A rebuild is due once the visits that it would have saved have cost as much as the rebuild itself.
         self.index.avoidable_visits += self.index.recent.len();
         if self.index.avoidable_visits > REBUILD_VISITS * self.index.sorted.len() {
             self.index.rebuild();
@@ -272,26 +277,26 @@ mod tests {
     #[test]
     fn search_finds_exactly_the_matching_intervals() {
         let mut rng = ChaCha8Rng::seed_from_u64(7);
-        let mut draw = |limit: u64| (rng.next_u64() % limit) as u8;
+        let mut random_below = |limit: u64| (rng.next_u64() % limit) as u8;
         let mut index = KeyIndex::default();
         let mut model = Vec::new();
         for step in 0..5000u32 {
-            let first = draw(60);
-            let length = draw(20);
+            let first = random_below(60);
+            let length = random_below(20);
             let end = match length {
                 0 => None,
                 // Some intervals are empty.
                 _ => Some(vec![first + length - 1]),
             };
-            if draw(100) < if step < 2500 { 60 } else { 30 } {
+            if random_below(100) < if step < 2500 { 60 } else { 30 } {
                 let keys = KeyRange { first: vec![first], end };
                 index.insert(keys.clone(), step);
                 model.push((keys, step));
             } else if !model.is_empty() {
-                let (keys, watcher) = model.swap_remove(usize::from(draw(250)) % model.len());
+                let (keys, watcher) = model.swap_remove(usize::from(random_below(250)) % model.len());
                 index.remove(&keys, watcher);
             }
-            let wanted = [[draw(82)], [draw(82)], [draw(82)]];
+            let wanted = [[random_below(82)], [random_below(82)], [random_below(82)]];
             let mut found = Vec::new();
             let mut search = index.search();
             wanted.iter().for_each(|key| search.find(key, &mut |watcher| found.push(watcher)));

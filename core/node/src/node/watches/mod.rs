@@ -5,10 +5,10 @@
 //! in one of two states:
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
-//! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
-//!   among the watches, while the watch has flow-control credit left and the client's send buffer is not full. A
-//!   watch that has only just fallen behind is served before the watches that are *catching up*: those that started at
-//!   a past revision or need more than one read. Within each group, [tenants](crate::caller::fair) take turns.
+//! - **Behind**: there may be events from `next` on. They are read from the history in bounded chunks, round-robin
+//!   among the watches, while the watch has flow-control credit left and the client's send buffer is not full. A watch
+//!   that has only just fallen behind is served before the watches that are *catching up*: those that started at a past
+//!   revision or need more than one read. Within each group, [tenants](crate::caller::fair) are served round-robin.
 //!
 //! A change costs nothing for a watch that it cannot wake. Each filter has an index of its own, a watch enters its
 //! index only at its start revision, and a watch that stays behind leaves the index until it is synced again.
@@ -21,7 +21,7 @@
 //!   watches fall behind.
 //! - *Accurate progress*: a client is told a value of `next` only together with, or after, all events of earlier
 //!   revisions.
-//! - *No silent stall*: a watch is refused if it starts at a compacted revision, if its next events are freed, or if
+//! - *No silent stall*: a watch is rejected if it starts at a compacted revision, if its next events are freed, or if
 //!   its member has not *followed the log* for an election timeout, because the member has no leader or cannot fetch
 //!   missing batches. In the last case, the client continues the watch at another member. A *stale* watch tolerates old
 //!   data, so it is kept even if its member does not follow the log.
@@ -56,17 +56,19 @@ use index::KeyIndex;
 
 /// Bytes of memory that a watch uses in addition to its request and its keys.
 const WATCH_OVERHEAD_BYTES: usize = 400;
-/// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
+/// Maximum bytes of events in one frame, leaving space for its headers. A watch is rejected if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// What a fair queue charges for serving a watch, even if the watch has no events.
 const SERVE_COST_BYTES: usize = work::as_bytes(SERVE_WORK);
 const SERVE_WORK: Work = 2 * work::RESPONSE;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Nanos = Nanos::secs(1);
-/// After a check of the rights of all watches, the next one waits this long for each watch. So a series of changes to
-/// users and roles takes a small share of the node's time. No response is sent before its watch is checked.
+/// After the permissions of all watches were checked, the next check waits this long for each watch. So a series of
+/// changes to users and roles takes only a small share of the node's time. No response is sent before its watch is
+/// checked.
 const PERMISSIONS_PAUSE_PER_WATCH: Nanos = Nanos::micros(50);
-/// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
+/// A watch leaves the index once lookups have found it this often while it is already behind. Removing it from the
+/// index and inserting it again costs about as much as these lookups.
 const IDLE_FINDS_MAX: u8 = 4;
 /// Removed watches stay in the queues until there is more than one for this many open watches.
 const REMOVED_DIVISOR: usize = 8;
@@ -94,7 +96,8 @@ pub(super) struct Watches {
     backlog: FairQueue<WatchId>,
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
     slow: BTreeMap<ConnectionId, Vec<u64>>,
-    /// Watches that have ended, but are still in a queue. Searching the queues for each would take quadratic time.
+    /// Watches that have been removed, but are still in a queue. Searching the queues for each would take quadratic
+    /// time.
     removed: BTreeSet<WatchId>,
     /// The last revision whose changes were looked up in `indexes`.
     seen: Revision,
@@ -103,7 +106,7 @@ pub(super) struct Watches {
     bytes_max: usize,
     /// When the node stopped following the log.
     not_following_since: Option<Time>,
-    /// The node's applied log index at the last call of [`Watches::has_applied_more`].
+    /// The node's applied log index at the last call of [`Watches::observe_applied`].
     applied: Index,
     /// The oldest revision that can be read.
     oldest: Revision,
@@ -113,7 +116,7 @@ pub(super) struct Watches {
     revisions_at_last_check: (Revision, Revision),
     /// The status of users and roles at the last call of [`Watches::observe_changes`].
     auth_status: AuthStatus,
-    /// Whether `auth_status` has changed since the rights of all watches were checked.
+    /// Whether `auth_status` has changed since the permissions of all watches were checked.
     have_permissions_changed: bool,
     next_permissions_check: Time,
 }
@@ -141,7 +144,8 @@ struct Watch {
     is_response_due: bool,
     /// Users or roles have changed since the watch was last served.
     is_check_due: bool,
-    /// The status at which the caller last had the right to this watch. A check may visit thousands of permissions.
+    /// The status of users and roles at which the caller was last authorized for this watch. It is cached because a
+    /// check may visit thousands of permissions.
     authorized_at: Option<AuthStatus>,
     /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
@@ -152,9 +156,9 @@ struct Watch {
 /// Whether new changes are looked up for a watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Lookup {
-    /// Not before the service reaches this revision.
+    /// Changes are not looked up until the service reaches this revision.
     Future(Revision),
-    /// `idle_finds` counts how often the watch was found since it fell behind.
+    /// The watch is in the index. `idle_finds` counts how often lookups have found it since it fell behind.
     Indexed { idle_finds: u8 },
     /// The watch is behind, so it reads all new changes anyway.
     Suspended,
@@ -209,7 +213,7 @@ impl Watch {
 }
 
 impl Watches {
-    /// `bytes_max` limits the memory of all watches together. Beyond that limit a new watch is refused, unless it fits
+    /// `bytes_max` limits the memory of all watches together. Beyond that limit a new watch is rejected, unless it fits
     /// into [the reserve for light users](crate::caller::fair).
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
@@ -261,7 +265,8 @@ impl Watches {
     }
 
     pub fn audit(&self) -> AuditResult {
-        let shares = |amount: fn(&Watch) -> usize| self.watches.values().map(|it| (it.tenant, amount(it))).collect();
+        let shares =
+            |amount: fn(&Watch) -> usize| self.watches.values().map(|watch| (watch.tenant, amount(watch))).collect();
         audit::compare("bytes of watches", &self.bytes, &shares(Watch::memory_bytes))?;
         audit::compare("numbers of watches", &self.counts, &shares(|_| 1))?;
         let slow = self.slow.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
@@ -328,7 +333,7 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        // `has_capacity` asks whether one more byte fits, so count all but one byte of the new watch as already used.
+        // `has_capacity` checks whether one more byte fits, so count all but one byte of the new watch as already used.
         let all_but_one_byte = watch.memory_bytes() - 1;
         if !has_capacity(
             self.bytes.of(tenant) + all_but_one_byte,
@@ -451,7 +456,7 @@ impl Watches {
         woken as Work * work::SEARCH
     }
 
-    /// Queues all watches, so that those which are no longer authorized end even if their keys never change.
+    /// Queues all watches, so that those which are no longer authorized are canceled even if their keys never change.
     #[cold]
     fn queue_checks(&mut self, now: Time) {
         self.have_permissions_changed = false;
@@ -587,15 +592,15 @@ impl Watches {
         out.push(Output::Reply { connection: id.0, response: ClientResponse::Rejected { request, rejection } });
     }
 
-    /// Whether the node has executed a batch since the last call.
-    pub fn has_applied_more(&mut self, applied: Index) -> bool {
+    /// Records the applied index, and returns whether the node has executed a batch since the last call.
+    pub fn observe_applied(&mut self, applied: Index) -> bool {
         core::mem::replace(&mut self.applied, applied) < applied
     }
 
-    /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
+    /// Cancels the watches if this node has not followed the log for an election timeout, because it has no leader or
     /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress notifications.
-    /// Without such notifications, a client that reconnects might have to resume from a compacted revision.
-    /// After a change of users or roles, schedules a check of each watch.
+    /// Without such notifications, a client that reconnects might have to resume from a compacted revision. After a
+    /// change of users or roles, schedules a check of each watch.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -607,8 +612,8 @@ impl Watches {
         if is_following_log || self.watches.is_empty() {
             self.not_following_since = None;
         } else if now.since(*self.not_following_since.get_or_insert(now)) >= election_timeout {
-            let watches_to_end = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
-            let ids: Vec<WatchId> = watches_to_end.map(|(id, _)| *id).collect();
+            let watches_to_cancel = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
+            let ids: Vec<WatchId> = watches_to_cancel.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.reject(id, Rejection::NotLeader { leader: None }, out));
             self.not_following_since = None;
         }
@@ -639,7 +644,7 @@ impl Watches {
 
 impl Watch {
     /// Sends a response if there are new events or a response is due. Returns the length of the events in bytes, or a
-    /// refusal if the events of one revision exceed [`EVENT_BYTES_MAX`].
+    /// rejection if the events of one revision exceed [`EVENT_BYTES_MAX`].
     fn send<S: Service>(
         &mut self,
         service: &mut S,
@@ -651,16 +656,18 @@ impl Watch {
     ) -> Result<usize, Rejection> {
         let mut events = Bytes::new();
         if self.can_read() {
-            let room = bytes_max.min(self.credit as usize);
+            let available_bytes = bytes_max.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
             let is_same_read = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
             let next;
-            if let Some(cached) = cached.as_mut().filter(is_same_read).filter(|cached| cached.events.len() <= room) {
+            if let Some(cached) =
+                cached.as_mut().filter(is_same_read).filter(|cached| cached.events.len() <= available_bytes)
+            {
                 next = cached.next;
                 events = cached.events.clone();
             } else {
                 let mut buffer = Vec::new();
-                next = service.events(&self.request, from, room, &mut buffer);
+                next = service.events(&self.request, from, available_bytes, &mut buffer);
                 events = Bytes::from(buffer);
                 *cached = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }

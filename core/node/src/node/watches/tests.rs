@@ -17,7 +17,7 @@ use rand_chacha::{
 type Change = (Revision, Vec<u8>, Vec<u8>);
 
 /// A service whose only state is its history. A watch request is two bytes: the first key, and the exclusive end of the
-/// range. A third byte leaves out writes, which all changes are.
+/// range. A third byte makes the watch ignore writes, and thereby all changes, because this service never deletes.
 #[derive(Default)]
 struct HistoryService {
     history: Vec<Change>,
@@ -26,7 +26,7 @@ struct HistoryService {
     oldest: Revision,
     auth_revision: u64,
     is_forbidden: bool,
-    /// The number of checks of rights.
+    /// The number of permission checks.
     checks: Cell<u64>,
 }
 
@@ -100,10 +100,10 @@ impl Watchable for HistoryService {
         self.changes_from(from).iter().for_each(|(revision, key, _)| visit(*revision, ChangeKind::Write, key));
     }
 
-    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+    fn events(&mut self, watch: &[u8], from: EventCursor, bytes_max: usize, events: &mut Vec<u8>) -> EventCursor {
         assert!(from.revision >= self.oldest);
-        for changes in self.changes_from(from.revision).chunk_by(|one, other| one.0 == other.0) {
-            if events.len() >= room || changes[0].0.0 >= from.revision.0 + REVISIONS_PER_SCAN {
+        for changes in self.changes_from(from.revision).chunk_by(|left, right| left.0 == right.0) {
+            if events.len() >= bytes_max || changes[0].0.0 >= from.revision.0 + REVISIONS_PER_SCAN {
                 return changes[0].0.into();
             }
             for change in changes.iter().filter(|change| (watch[0]..watch[1]).contains(&change.1[0])) {
@@ -143,8 +143,8 @@ struct World {
     watches: Watches,
     clients: BTreeMap<WatchId, Client>,
     now: Time,
-    /// The numbers of responses with events, of progress notifications, of refusals after compaction, and of installed
-    /// snapshots, in that order.
+    /// The numbers of responses with events, of progress notifications, of rejections after compaction, and of
+    /// installed snapshots, in that order.
     counts: [usize; 4],
 }
 
@@ -170,20 +170,20 @@ impl World {
         }
     }
 
-    fn draw(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         self.rng.next_u64() % limit
     }
 
     fn generate_key(&mut self) -> Vec<u8> {
-        vec![b'a' + self.draw(12) as u8]
+        vec![b'a' + self.random_below(12) as u8]
     }
 
     fn write(&mut self) {
-        let one = self.generate_key();
-        let other = self.generate_key();
-        let value = vec![b'v'; self.draw(600) as usize];
-        let second = (one != other).then(|| (other, vec![b'w']));
-        self.service.write([(one, value)].into_iter().chain(second));
+        let first_key = self.generate_key();
+        let second_key = self.generate_key();
+        let value = vec![b'v'; self.random_below(600) as usize];
+        let second = (first_key != second_key).then(|| (second_key, vec![b'w']));
+        self.service.write([(first_key, value)].into_iter().chain(second));
     }
 
     fn add_watch(&mut self, tag: u64, from: Revision) {
@@ -191,7 +191,7 @@ impl World {
         let end = self.generate_key();
         let id = (ConnectionId(tag % 3), tag);
         let request = Bytes::from(vec![first[0], end[0]]);
-        let credit = self.draw(2000) as u32;
+        let credit = self.random_below(2000) as u32;
         self.watches.add(&self.service, id, Caller::ANONYMOUS, &request, from, credit).unwrap();
         let is_slow = self.clients.iter().any(|(other, client)| other.0 == id.0 && client.is_slow);
         self.clients.insert(id, Client { keys: (first, end), next: from, is_slow });
@@ -236,37 +236,38 @@ impl World {
     }
 
     fn step(&mut self, step_number: u64) {
-        match self.draw(20) {
+        match self.random_below(20) {
             0..10 => self.write(),
             10 if self.clients.len() < 30 => {
-                let from = self.service.oldest().0 + self.draw(self.service.revision().0 - self.service.oldest().0 + 5);
+                let from = self.service.oldest().0
+                    + self.random_below(self.service.revision().0 - self.service.oldest().0 + 5);
                 self.add_watch(step_number, Revision(from));
             }
-            11 if self.draw(10) == 0 => {
+            11 if self.random_below(10) == 0 => {
                 let oldest = self.service.oldest().0;
-                self.service.oldest = Revision(oldest + self.draw(self.service.revision().0 - oldest + 1));
+                self.service.oldest = Revision(oldest + self.random_below(self.service.revision().0 - oldest + 1));
             }
-            12 if self.draw(10) == 0 => {
+            12 if self.random_below(10) == 0 => {
                 // A snapshot replaces the state with a later one.
                 (0..9).for_each(|_| self.write());
                 self.counts[3] += 1;
             }
             13 => {
-                let connection = ConnectionId(self.draw(3));
-                let is_slow = self.draw(2) == 0;
+                let connection = ConnectionId(self.random_below(3));
+                let is_slow = self.random_below(2) == 0;
                 self.watches.set_flow(connection, !is_slow);
                 let of_connection = self.clients.iter_mut().filter(|(id, _)| id.0 == connection);
                 of_connection.for_each(|(_, client)| client.is_slow = is_slow);
             }
-            14 if self.draw(20) == 0 => {
-                let connection = ConnectionId(self.draw(3));
+            14 if self.random_below(20) == 0 => {
+                let connection = ConnectionId(self.random_below(3));
                 self.watches.forget(connection);
                 self.clients.retain(|id, _| id.0 != connection);
             }
             15 if !self.clients.is_empty() => {
-                let position = self.draw(self.clients.len() as u64) as usize;
+                let position = self.random_below(self.clients.len() as u64) as usize;
                 let id = *self.clients.keys().nth(position).unwrap();
-                let credit = self.draw(3000) as u32;
+                let credit = self.random_below(3000) as u32;
                 self.watches.add_credit(id, credit).unwrap();
             }
             _ => self.serve(),
@@ -337,7 +338,7 @@ fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
 }
 
 #[test]
-fn the_watches_of_a_slow_client_take_turns() {
+fn the_watches_of_a_slow_client_are_served_round_robin() {
     let mut world = World::new(1);
     for tag in 0..3 {
         world
@@ -490,7 +491,7 @@ fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_serie
         let request = Bytes::from_static(*keys);
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
     }
-    let context = |world: &mut World| {
+    let run_iteration = |world: &mut World| {
         world.now = world.now + Nanos::millis(1);
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, world.now, true, Nanos::secs(1), &mut Vec::new());
@@ -500,18 +501,18 @@ fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_serie
     let write = |world: &mut World| world.service.write([(vec![b'a'], Vec::new())]);
     for _ in 0..10 {
         write(&mut world);
-        assert_eq!(context(&mut world), (1000, 1000));
+        assert_eq!(run_iteration(&mut world), (1000, 1000));
     }
     world.service.is_forbidden = true;
     for _ in 0..10 {
         world.service.auth_revision += 1;
-        assert_eq!(context(&mut world), (1000, 1000));
+        assert_eq!(run_iteration(&mut world), (1000, 1000));
     }
     write(&mut world);
-    assert_eq!(context(&mut world), (1500, 500), "a watch with an event is checked at once");
+    assert_eq!(run_iteration(&mut world), (1500, 500), "a watch with an event is checked at once");
     world.now = world.watches.deadline(Nanos::secs(1)).unwrap();
     assert!(world.now < Time::ZERO + Nanos::millis(100));
-    assert_eq!(context(&mut world), (2000, 0));
+    assert_eq!(run_iteration(&mut world), (2000, 0));
 }
 
 #[test]

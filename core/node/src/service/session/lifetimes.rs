@@ -7,10 +7,10 @@ use crate::{
     time::{Nanos, Time},
 };
 
-/// Tells a leader how commands will affect the expiry of sessions, and of the things in the service.
+/// Tells a leader how commands will affect the expiry of sessions, and of the service's own objects, such as leases.
 pub trait Lifetimes {
-    /// The shortest time to live that a command of the batch starts or renews. `assumed` stands in for one that is not
-    /// known yet. Returns `None` for a batch without commands.
+    /// The shortest time to live that a command of the batch starts or renews. `assumed` stands in for a time to live
+    /// that is not known before the execution. Returns `None` for a batch without commands.
     fn shortest_ttl(&self, batch: &Batch, assumed: Nanos) -> Option<Nanos>;
 
     /// The earliest expiry later than `after` that the command would postpone, if its purpose is to postpone one.

@@ -1,14 +1,14 @@
 //! Exactly-once execution: client sessions, the service and log time as one deterministic replicated state.
 //!
-//! A client that gets no answer must retry, and then its request may be in the log twice. So a client registers a
+//! A client that gets no reply must retry, and then its request may be in the log twice. So a client registers a
 //! *session* through the log and numbers its requests. A replicated table keeps the reply to every request until the
 //! client has acknowledged it. The first copy in the log is executed; each later copy gets the first reply:
 //!
 //! ```text
 //!          sequence <= mark              mark < sequence <= mark + 64          beyond
 //!   ------------------------------|------------------------------------|------------------
-//!    Stale: the client has acked;  new: execute, keep the reply         OutOfWindow
-//!    no answer is needed           seen: return the kept reply
+//!    Stale: the client has acked;  new: execute, cache the reply        OutOfWindow
+//!    no reply is needed            seen: return the cached reply
 //!                                ^
 //!                                mark: the highest `acked` received; it never decreases
 //! ```
@@ -16,17 +16,17 @@
 //! abandons them: copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do
 //! nothing more except expire. A session that a member has [offered](offers) needs no registration.
 //!
-//! **Log time** advances only by the stamps (timestamps) of client batches, and never goes back; [`TimestampFilter`]
-//! decides which stamps count. A session expires after `ttl` of log time without a request. It expires at the start of
-//! the first batch that moves log time that far, so a request of the session in that same batch is too late. Because
-//! expiry depends only on the log, replicas that have applied the same batches have the same sessions.
+//! **Log time** advances only by the timestamps of client batches, and never goes back; [`TimestampFilter`] decides
+//! which timestamps count. A session expires after `ttl` of log time without a request. It expires at the start of the
+//! first batch that moves log time that far, so a request of the session in that same batch is too late. Because expiry
+//! depends only on the log, replicas that have applied the same batches have the same sessions.
 //!
-//! **Bounds.** There are at most [`Limits::sessions`] sessions. A further `Register` is refused. No session is evicted
-//! to make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood
-//! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
-//! replies of up to [`REPLY_SUMMARY_MAX`](super::REPLY_SUMMARY_MAX) bytes are stored inline; longer ones share the budget
-//! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
-//! The [capacity](crate::configuration::capacity) of the cluster may lower all three limits.
+//! **Bounds.** There are at most [`Limits::sessions`] sessions. A further `Register` is rejected. No session is evicted
+//! for a new one, not even the one that has been silent longest: its client might be waiting for a reply, and a flood
+//! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`.
+//! Cached replies of up to [`REPLY_SUMMARY_MAX`](super::REPLY_SUMMARY_MAX) bytes are stored inline; longer ones share
+//! the budget [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus
+//! one reply. The [capacity](crate::configuration::capacity) of the cluster may lower all three limits.
 //!
 //! **Owners.** While the service [identifies](super::Permissions::identify) callers, a session belongs to the user who
 //! registered it. A session that predates authentication belongs to the first user who uses it. To all other users, the
@@ -34,11 +34,11 @@
 //! members own them jointly. A user may open a session only while the table has more free entries than that user has
 //! sessions. So no user can fill the table.
 //!
-//! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
-//! revision and its brief form ([`Service::write_reply_summary`]) are kept. The rule: *every copy of a request gets the
-//! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
-//! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
-//! brief form built later, or from the current state, could differ between replicas, and from the first answer. The
+//! **Reply summaries.** Once the budget for long replies is used up, a long reply is still delivered, but only its
+//! revision and its summary ([`Service::write_reply_summary`]) are cached. The rule: *every copy of a request gets the
+//! revision of its single execution, and either the full reply or its summary.* So a client that repeats a request
+//! learns that it was executed, and never gets a wrong result. The summary is built at execution, from the reply alone.
+//! A summary built later, or from the current state, could differ between replicas, and from the first reply. The
 //! remaining budget is part of the replicated state, so all replicas shorten the same replies.
 
 mod counting;
@@ -96,7 +96,7 @@ pub enum CommandResult {
     Reply {
         /// The revision of the request's change, or the current revision if it changed nothing.
         revision: Revision,
-        /// The service's reply, or possibly its brief form if this is a duplicate request.
+        /// The service's reply, or possibly its summary if this is a duplicate request.
         payload: Bytes,
         /// Whether this copy of the command was executed, rather than an earlier copy.
         first: bool,
@@ -110,13 +110,13 @@ pub enum CommandResult {
     /// A limit of the replicated state is reached: the number of sessions, or the replies or work of one batch.
     /// Nothing was executed.
     Overloaded,
-    /// The caller is not authorized. This copy was not executed, and its result is not kept.
+    /// The caller is not authorized. This copy was not executed, and its result is not cached.
     Denied(Denial),
 }
 
 impl CommandResult {
-    /// The refusal to send, if the command was not executed. `Overloaded` means that this copy will never be executed,
-    /// so the client may retry.
+    /// The rejection to send, if the command was not executed. `Overloaded` means that this copy will never be
+    /// executed, so the client may retry.
     pub fn rejection(&self) -> Option<Rejection> {
         match self {
             CommandResult::Registered { .. } | CommandResult::Done | CommandResult::Reply { .. } => None,
@@ -151,9 +151,9 @@ pub struct Machine<S> {
     captured_capacities: Option<Capacities>,
     /// Progress of the current snapshot.
     capture: SnapshotStage,
-    /// The ids of ended sessions that the current snapshot has yet to return.
+    /// The ids from [`EndedSessions`] that the current snapshot has yet to return.
     captured_ended: Vec<SessionId>,
-    /// A snapshot has met sessions or capacities that do not match their hashes.
+    /// Whether a snapshot has encountered sessions or capacities that do not match their hashes.
     is_corrupt: bool,
 }
 
@@ -194,7 +194,7 @@ pub enum SnapshotPart<'a> {
     Other,
 }
 
-/// Tells the kind of any snapshot part except the first, which is the snapshot's head.
+/// Determines the kind of any snapshot part except the first, which is the snapshot's head.
 pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
     match part.split_first() {
         Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
@@ -258,16 +258,16 @@ impl<S: Service> Machine<S> {
     /// Adds the batch that was applied last to `history`. If a new epoch begins after that batch, applies the epoch's
     /// settings.
     #[inline]
-    pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
+    pub(crate) fn update_configuration(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
         if let Some(configuration) = history.new_configuration_after(self.applied) {
             self.configure(configuration);
         }
     }
 
-    /// Executes one committed batch. Appends one [`CommandResult`] for each command to `answers`, and the trace events
+    /// Executes one committed batch. Appends one [`CommandResult`] for each command to `results`, and the trace events
     /// `Executed`, `Repeated` and `Expired` to `out`.
-    pub fn apply(&mut self, index: Index, batch: &Batch, out: &mut Vec<Output>, answers: &mut Vec<CommandResult>) {
+    pub fn apply(&mut self, index: Index, batch: &Batch, out: &mut Vec<Output>, results: &mut Vec<CommandResult>) {
         assert!(
             index > self.applied,
             "batch {index} comes after batch {}: each is applied once, in order",
@@ -287,15 +287,17 @@ impl<S: Service> Machine<S> {
             self.set_capacities(capacities);
         }
         let Some(timestamp) = batch.timestamp() else { return };
-        let previous = self.log_time;
-        if self.timestamp_filter.counts(index, &timestamp) {
+        let previous_log_time = self.log_time;
+        if self.timestamp_filter.observe(index, &timestamp) {
             self.log_time = self.log_time.max(timestamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
         if timestamp.time_of_day.is_known() {
             Output::put_event(out, NodeEvent::Timed { batch: batch.clone() });
-            self.service
-                .set_time_of_day(timestamp.time_of_day, timestamp.has_stepped.then(|| self.log_time.since(previous)));
+            self.service.set_time_of_day(
+                timestamp.time_of_day,
+                timestamp.has_stepped.then(|| self.log_time.since(previous_log_time)),
+            );
         }
         self.service.advance(&ApplyContext {
             index,
@@ -304,38 +306,39 @@ impl<S: Service> Machine<S> {
             caller: CallerRef::default(),
         });
         let mut replies = BatchReplies::new(batch.len(), &self.limits);
-        let first_response = answers.len();
+        let first_result = results.len();
         let mut upcoming = batch.commands();
         for (position, (caller, command)) in (0..).zip(batch.commands_with_callers()) {
             if (position as usize).is_multiple_of(PREFETCH_MAX) && batch.len() > 1 {
-                let mut next = upcoming.by_ref().take(PREFETCH_MAX).filter_map(Command::payload);
-                self.service.prefetch(&mut next);
-                next.for_each(drop);
+                let mut next_requests = upcoming.by_ref().take(PREFETCH_MAX).filter_map(Command::payload);
+                self.service.prefetch(&mut next_requests);
+                next_requests.for_each(drop);
             }
             let owner = match self.check_owner(caller, &command) {
                 Ok(owner) => owner,
-                Err(refused) => {
-                    let denial = if let CommandResult::Denied(denial) = &refused { denial } else { &Denial::Forbidden };
+                Err(rejected) => {
+                    let denial =
+                        if let CommandResult::Denied(denial) = &rejected { denial } else { &Denial::Forbidden };
                     Output::put_denial(out, caller, denial, USE_OF_SESSION);
-                    answers.push(refused);
+                    results.push(rejected);
                     continue;
                 }
             };
-            let mut answer = self.execute(position, (caller, owner), &command, &mut replies, out);
-            if matches!(answer, CommandResult::Expired)
+            let mut result = self.execute(position, (caller, owner), &command, &mut replies, out);
+            if matches!(result, CommandResult::Expired)
                 && let Command::Request { session, .. } | Command::KeepAlive { session } = command
                 && self.is_unused_offer(session, out)
             {
-                answer = match self.register(session, owner, out) {
+                result = match self.register(session, owner, out) {
                     CommandResult::Registered { .. } => {
                         self.execute(position, (caller, owner), &command, &mut replies, out)
                     }
-                    refused => refused,
+                    rejected => rejected,
                 };
             }
-            answers.push(answer);
+            results.push(result);
         }
-        replies.distribute(&mut answers[first_response..]);
+        replies.distribute(&mut results[first_result..]);
     }
 
     #[inline]
@@ -370,7 +373,8 @@ impl<S: Service> Machine<S> {
         }
     }
 
-    /// For a session that is not open: whether this cluster may have offered it, and has never opened or closed it.
+    /// For a session that is not open: whether a member of this cluster may have offered its id, and the session has
+    /// never been opened or closed.
     fn is_unused_offer(&self, session: SessionId, out: &mut Vec<Output>) -> bool {
         let first = match self.origin {
             Origin::Empty => Index::ZERO,
@@ -378,14 +382,14 @@ impl<S: Service> Machine<S> {
             Origin::Started { first, .. } => Index(first),
         };
         let is_of_this_log = (first..self.origin.session_index(self.applied)).contains(&session.index);
-        session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session, out)
+        session.is_offered() && is_of_this_log && !self.sessions.ended.check_blocked(session, out)
     }
 
     pub(crate) fn session_ttl(&self) -> Nanos {
         self.sessions.ttl()
     }
 
-    /// Refuses a command whose session belongs to someone else. Otherwise returns the id under which the caller owns
+    /// Rejects a command whose session belongs to someone else. Otherwise returns the id under which the caller owns
     /// sessions: the user's id, or `NonZeroU64::MAX` for a session of the members. The id is `None` if the service does
     /// not identify callers.
     #[inline]
@@ -399,11 +403,17 @@ impl<S: Service> Machine<S> {
         match *command {
             Command::Register => Ok(Some(owner)),
             Command::Request { session, .. } | Command::KeepAlive { session } | Command::Close { session } => {
-                if self.sessions.claim(session, owner) { Ok(Some(owner)) } else { Err(CommandResult::Expired) }
+                if self.sessions.try_assign_owner(session, owner) {
+                    Ok(Some(owner))
+                } else {
+                    Err(CommandResult::Expired)
+                }
             }
         }
     }
 
+    /// Opens a session, unless the table is full. A user's own sessions count twice, so that no user can fill the
+    /// table.
     fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
         let user_sessions =
             owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
@@ -412,7 +422,9 @@ impl<S: Service> Machine<S> {
             return CommandResult::Overloaded;
         }
         self.sessions.register(session, self.log_time);
-        owner.into_iter().for_each(|owner| _ = self.sessions.claim(session, owner));
+        if let Some(owner) = owner {
+            self.sessions.try_assign_owner(session, owner);
+        }
         CommandResult::Registered { session, ttl: self.sessions.ttl() }
     }
 
@@ -420,20 +432,20 @@ impl<S: Service> Machine<S> {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
         let work_before = self.service.work();
         let reply_bytes = self.capacity.reply_bytes as usize;
-        let answer = self.sessions.with_replies(id, self.log_time, |session, cached_bytes| {
+        let result = self.sessions.with_replies(id, self.log_time, |session, cached_bytes| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
                 Lookup::Stale => CommandResult::Stale,
                 Lookup::OutOfWindow => CommandResult::OutOfWindow,
-                Lookup::Cached(kept) => {
+                Lookup::Cached(cached) => {
                     out.push(Output::Event(NodeEvent::Repeated { session: id, sequence }));
-                    replies.repeat(position, kept)
+                    replies.repeat(position, cached)
                 }
                 Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes.min(reply_bytes) => {
                     Output::put_limit(out, Limit::BatchReplyBytes);
                     CommandResult::Overloaded
                 }
-                Lookup::New if replies.debts.bars(|| caller.tenant()) => {
+                Lookup::New if replies.debts.is_blocked(|| caller.tenant()) => {
                     Output::put_limit(out, Limit::DebtWork);
                     CommandResult::Overloaded
                 }
@@ -442,20 +454,20 @@ impl<S: Service> Machine<S> {
                         Output::put_denial(out, caller, &denial, &self.service.summarize(Action::Request(payload)));
                         return CommandResult::Denied(denial);
                     }
-                    let at = ApplyContext { index, position, log_time: self.log_time, caller };
-                    let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
+                    let context = ApplyContext { index, position, log_time: self.log_time, caller };
+                    let reply = replies.append(position, |bytes| self.service.apply(&context, payload, bytes));
                     let revision = self.service.revision();
-                    if let Some(what) = self.service.describe(payload, reply) {
+                    if let Some(description) = self.service.describe(payload, reply) {
                         out.push(Output::Event(NodeEvent::Audit {
                             index,
                             caller: caller.to_caller(),
-                            what: what.into(),
+                            what: description.into(),
                         }));
                     }
-                    let room = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
-                    session.insert(sequence, revision, reply, room, |brief| {
+                    let free_bytes = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
+                    session.insert(sequence, revision, reply, free_bytes, |summary| {
                         Output::put_limit(out, Limit::CachedReplyBytes);
-                        self.service.write_reply_summary(reply, brief);
+                        self.service.write_reply_summary(reply, summary);
                     });
                     Output::put_event(out, NodeEvent::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), first: true }
@@ -463,7 +475,7 @@ impl<S: Service> Machine<S> {
             }
         });
         replies.debts.charge(|| caller.tenant(), payload, self.service.work() - work_before);
-        answer.unwrap_or(CommandResult::Expired)
+        result.unwrap_or(CommandResult::Expired)
     }
 
     /// Whether a write was executed, or its client has abandoned it. In both cases no later copy can be executed.
@@ -482,7 +494,7 @@ impl<S: Service> Machine<S> {
         &self.service
     }
 
-    /// Lets a restore replay an archive on the state of a backup.
+    /// Mutable access to the service, so that a restore can replay an archive on the state of a backup.
     pub fn service_mut(&mut self) -> &mut S {
         &mut self.service
     }
@@ -492,7 +504,7 @@ impl<S: Service> Machine<S> {
         self.is_corrupt || self.service.is_corrupt()
     }
 
-    /// Like [`super::Integrity::scrub`], for the rest of the state.
+    /// Like [`super::Integrity::scrub`], for the parts of the state outside the service.
     pub(crate) fn scrub_sessions(&mut self, budget: &mut Work) -> Scrubbed {
         if self.has_intact_lists() { self.sessions.scrub(budget) } else { Scrubbed::Corrupt }
     }
@@ -506,12 +518,12 @@ impl<S: Service> Machine<S> {
         self.service.free_garbage();
     }
 
-    /// The current log time: the highest time of any stamp that passed the [`TimestampFilter`].
+    /// The current log time: the highest time of any timestamp that passed the [`TimestampFilter`].
     pub fn log_time(&self) -> Time {
         self.log_time
     }
 
-    /// The filter that decides which later stamps advance log time.
+    /// The filter that decides which later timestamps advance log time.
     pub fn timestamp_filter(&self) -> TimestampFilter {
         self.timestamp_filter
     }
@@ -586,15 +598,15 @@ impl<S: Service> Machine<S> {
                     self.capture = SnapshotStage::Sessions;
                     return Captured::Taken;
                 }
-                let mut taken = None;
-                let captured = self.sessions.snapshot_next(&mut taken);
+                let mut captured_session = None;
+                let captured = self.sessions.snapshot_next(&mut captured_session);
                 let next = if captured == Captured::End { SnapshotStage::Service } else { SnapshotStage::Sessions };
-                self.capture = taken.map_or(next, |session| {
+                self.capture = captured_session.map_or(next, |session| {
                     self.is_corrupt |= !session.is_intact;
-                    let (id, active, mark) = session.head();
+                    let (id, last_active, mark) = session.head();
                     part.push(PartTag::Session as u8);
                     let owner = session.owner.map_or(0, NonZeroU64::get);
-                    push_words(part, [id.index.0, u64::from(id.position), active.0, mark.0, owner]);
+                    push_words(part, [id.index.0, u64::from(id.position), last_active.0, mark.0, owner]);
                     SnapshotStage::Replies(session, mark)
                 });
                 if captured == Captured::End { Captured::Skipped } else { captured }
@@ -634,7 +646,7 @@ impl<S: Service> Machine<S> {
         self.capture = SnapshotStage::Idle;
     }
 
-    /// An empty state with the given log time and stamp filter, ready to restore a snapshot taken at `applied`.
+    /// An empty state with the given log time and timestamp filter, ready to restore a snapshot taken at `applied`.
     pub fn blank(&self, applied: Index, log_time: Time, timestamp_filter: TimestampFilter) -> Self {
         Self {
             applied,
@@ -645,7 +657,7 @@ impl<S: Service> Machine<S> {
     }
 
     /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry
-    /// (see [`Origin::Waiting`]). All sessions are ended.
+    /// (see [`Origin::Waiting`]). All sessions are dropped.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
         self.service.set_capacity(None);
@@ -654,7 +666,7 @@ impl<S: Service> Machine<S> {
             origin => origin.session_index(self.applied).0,
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(highest_session_index) };
-        // View numbers restart in the new cluster, so an old view must not decide which stamps count.
+        // View numbers restart in the new cluster, so an old view must not decide which timestamps count.
         let applied = Index(self.applied.0 + RESTORE_GAP);
         let log_time = self.log_time;
         let timestamp_filter = TimestampFilter::ZERO;
@@ -672,14 +684,16 @@ impl<S: Service> Machine<S> {
         let Some((tag, rest)) = part.split_first() else { return false };
         match *tag {
             tag if tag == PartTag::Session as u8 => match words(rest) {
-                Some(([index, position, active, mark, owner], [])) => u32::try_from(position).is_ok_and(|position| {
-                    let id = SessionId { index: Index(index), position };
-                    // A client may acknowledge any number, so any mark is valid.
-                    id.index <= self.origin.session_index(self.applied)
-                        && self.sessions.len() < self.limits.sessions
-                        && self.sessions.restore(id, Time(active), Sequence(mark))
-                        && NonZeroU64::new(owner).is_none_or(|owner| self.sessions.claim(id, owner))
-                }),
+                Some(([index, position, last_active, mark, owner], [])) => {
+                    u32::try_from(position).is_ok_and(|position| {
+                        let id = SessionId { index: Index(index), position };
+                        // A client may acknowledge any number, so any mark is valid.
+                        id.index <= self.origin.session_index(self.applied)
+                            && self.sessions.len() < self.limits.sessions
+                            && self.sessions.restore(id, Time(last_active), Sequence(mark))
+                            && NonZeroU64::new(owner).is_none_or(|owner| self.sessions.try_assign_owner(id, owner))
+                    })
+                }
                 _ => false,
             },
             tag if tag == PartTag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
@@ -697,11 +711,13 @@ impl<S: Service> Machine<S> {
                 _ => false,
             },
             tag if tag == PartTag::Origin as u8 => match words(rest) {
-                Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),
+                Some((words, [])) => {
+                    Origin::from_words(words, self.applied).map(|origin| self.origin = origin).is_some()
+                }
                 _ => false,
             },
             tag if tag == PartTag::Capacities as u8 => {
-                Capacities::decode(rest).map(|it| self.set_capacities(it)).is_some()
+                Capacities::decode(rest).map(|capacities| self.set_capacities(capacities)).is_some()
             }
             tag if tag == PartTag::Service as u8 => self.service.restore(rest),
             _ => false,
@@ -746,14 +762,14 @@ fn hash_state(service: u64, sessions: u64, log_time: Time, revision: Revision) -
     hash_words([service, sessions, log_time.0, revision.0])
 }
 
-/// The replies of one batch, in one buffer. The batch's answers ([`CommandResult`]s) hold slices of it, so a request
-/// needs no allocation of its own. Answers are dropped once they are sent. Sessions keep copies instead: if a session
-/// kept a slice, the replies of the whole batch would stay in memory.
+/// The replies of one batch, in one buffer. The batch's [`CommandResult`]s hold slices of it, so a request needs no
+/// allocation of its own. Those results are dropped once they are sent. Sessions keep copies instead: if a session kept
+/// a slice, the replies of the whole batch would stay in memory.
 struct BatchReplies {
     bytes: Vec<u8>,
     /// For each reply: its position in the batch, and its start and end in `bytes`.
-    spans: Vec<(u32, usize, usize)>,
-    /// The unpaid work that the replies have taken.
+    reply_ranges: Vec<(u32, usize, usize)>,
+    /// For each tenant, the work that its requests in this batch have caused beyond their allowance.
     debts: Debts,
 }
 
@@ -764,7 +780,7 @@ impl BatchReplies {
     fn new(commands: usize, limits: &Limits) -> Self {
         Self {
             bytes: Vec::with_capacity(commands * REPLY_BYTES_ESTIMATE),
-            spans: Vec::with_capacity(commands),
+            reply_ranges: Vec::with_capacity(commands),
             debts: Debts::new(limits),
         }
     }
@@ -773,36 +789,37 @@ impl BatchReplies {
         let start = self.bytes.len();
         write(&mut self.bytes);
         assert!(self.bytes.len() >= start, "a service appends to the reply buffer, which holds others' replies too");
-        self.spans.push((position, start, self.bytes.len()));
+        self.reply_ranges.push((position, start, self.bytes.len()));
         &self.bytes[start..]
     }
 
-    fn repeat(&mut self, position: u32, kept: &CachedReply) -> CommandResult {
-        let payload = match kept.payload() {
+    /// The result for a duplicate request, whose reply is `cached`.
+    fn repeat(&mut self, position: u32, cached: &CachedReply) -> CommandResult {
+        let payload = match cached.payload() {
             Payload::Inline(reply) => {
                 self.append(position, |bytes| bytes.extend_from_slice(reply.as_slice()));
                 Bytes::new()
             }
             Payload::Shared(reply) => reply.clone(),
         };
-        CommandResult::Reply { revision: kept.revision(), payload, first: false }
+        CommandResult::Reply { revision: cached.revision(), payload, first: false }
     }
 
-    /// Gives each answer its slice of the buffer. The last answer takes the buffer itself, so that a batch with a
+    /// Gives each result its slice of the buffer. The last result takes the buffer itself, so that a batch with a
     /// single reply needs no shared buffer.
-    fn distribute(mut self, answers: &mut [CommandResult]) {
+    fn distribute(mut self, results: &mut [CommandResult]) {
         let mut rest = Bytes::from(self.bytes);
-        let last = self.spans.pop();
-        let mut give = |position: u32, reply: Bytes| match &mut answers[position as usize] {
+        let last = self.reply_ranges.pop();
+        let mut set_payload = |position: u32, reply: Bytes| match &mut results[position as usize] {
             CommandResult::Reply { payload, .. } => *payload = reply,
             other => unreachable!("only replies have a span, not {other:?}"),
         };
-        for (position, start, end) in self.spans {
-            give(position, rest.slice(start..end));
+        for (position, start, end) in self.reply_ranges {
+            set_payload(position, rest.slice(start..end));
         }
         if let Some((position, start, end)) = last {
             rest.truncate(end);
-            give(position, rest.split_off(start));
+            set_payload(position, rest.split_off(start));
         }
     }
 }

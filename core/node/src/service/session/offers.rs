@@ -1,16 +1,19 @@
 //! Offered sessions, which save a new client the commit of a registration.
 //!
-//! A member offers the id of a session to each new connection, and on request. That costs no state. The first write or
-//! keep-alive with that id opens the session, in the same log entry.
+//! A member offers the id of a session to each new connection, and on request. An offer needs no state. The first write
+//! or keep-alive with that id opens the session, in the same log entry.
 //!
 //! # Why no request is executed twice
 //! - *An id has one client.* It consists of the member's applied index, id and incarnation, and a counter. A member
-//!   offers ids only at indexes of an epoch in which its disk votes, so two disks of one member use different indexes.
-//! - *An id is opened at most once.* While its session is open, the table has it. Afterwards [`EndedSessions`] bars it
-//!   for ever. So all executed copies of a request meet the same session, which executes only the first.
+//!   offers ids only at indexes of an epoch in which its data directory votes, so two data directories of one member
+//!   use different indexes.
+//! - *An id is opened at most once.* While its session is open, the id is in the session table. After the session has
+//!   been closed or has expired, [`EndedSessions`] blocks the id for ever. So all copies of a request that could be
+//!   executed reach the same session, which executes only the first.
 //!
-//! An id that was never used may be barred too, once many later ones have ended. Its request gets `Expired`. If the
-//! client has sent no other copy, it registers a session and sends the request again.
+//! An id that was never used may be blocked too, once many sessions with later ids have been closed or have expired. A
+//! request with such an id gets `Expired`. If the client has sent no other copy, it registers a session and sends the
+//! request again.
 
 use crate::{
     ids::SessionId,
@@ -20,7 +23,8 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 
-/// The highest ids of offered sessions that have ended. Once the set is full, its lowest id stands for all lower ones.
+/// The highest ids of offered sessions that have been closed or have expired. Once the set is full, all ids below its
+/// lowest id are blocked too, because they might have been dropped from the set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct EndedSessions {
     limit: usize,
@@ -33,7 +37,8 @@ impl EndedSessions {
         Self { limit: limits.ended_sessions, ids: BTreeSet::new(), hash_sum: 0 }
     }
 
-    pub fn bars(&self, id: SessionId, out: &mut Vec<Output>) -> bool {
+    /// Whether a session with this id must not be opened, because it has been open before, or might have been.
+    pub fn check_blocked(&self, id: SessionId, out: &mut Vec<Output>) -> bool {
         let is_forgotten = self.ids.len() == self.limit && Some(&id) < self.ids.first();
         if is_forgotten {
             Output::put_limit(out, Limit::EndedSessions);

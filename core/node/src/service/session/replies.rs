@@ -1,7 +1,7 @@
 //! The reply window of one session: the cached replies that its client has not acknowledged yet. The *acknowledged
 //! mark* is the sequence number up to which the client needs no more replies. Each sequence number above the mark has
-//! one *slot* for its reply. If the session has no room for a long reply, it keeps a *brief form*, a short substitute
-//! that the service provides.
+//! one *slot* for its reply. If the cache is too full for a long reply, the session keeps a *summary*, a short
+//! substitute that the service provides.
 
 use crate::{
     audit::{self, AuditResult},
@@ -17,13 +17,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const IN_FLIGHT_MAX: usize = 64;
 
 /// The longest reply, in bytes, that is stored in its slot without an allocation. This limit equals the maximum size of
-/// a reply's brief form, so a brief form always fits into a slot.
+/// a reply's summary, so a summary always fits into a slot.
 const INLINE_MAX: usize = REPLY_SUMMARY_MAX;
 
 /// The replies above the acknowledged mark.
 ///
 /// - `slots[i]` belongs to sequence number `mark + 1 + i`; the last slot is never empty.
-/// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each answer uses only one slot.
+/// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each reply uses only one slot.
 /// - `hash_sum` is the sum of the replies' hashes.
 /// - `shared_bytes` is the total length of the long replies, which are stored as [`Payload::Shared`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,7 +46,7 @@ pub(super) enum Lookup<'a> {
     OutOfWindow,
 }
 
-/// The reply to the first execution of a request, or its brief form.
+/// The reply to the first execution of a request, or its summary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct CachedReply {
     revision: Revision,
@@ -152,7 +152,7 @@ impl Replies {
     }
 
     /// Stores the reply to a request that is [`Lookup::New`]. If the reply fits neither into its slot nor into
-    /// `free_bytes`, stores the brief form that `write_reply_summary` appends to an empty buffer.
+    /// `free_bytes`, stores the summary that `write_reply_summary` appends to an empty buffer.
     pub fn insert(
         &mut self,
         sequence: Sequence,
@@ -163,9 +163,9 @@ impl Replies {
     ) {
         let slot = self.slot(sequence).expect("only requests within the window execute");
         let payload = Payload::new(reply, free_bytes).unwrap_or_else(|| {
-            let mut brief = Vec::new();
-            write_reply_summary(&mut brief);
-            Payload::new(&brief, 0).expect("the brief form of a reply has at most REPLY_SUMMARY_MAX bytes")
+            let mut summary = Vec::new();
+            write_reply_summary(&mut summary);
+            Payload::new(&summary, 0).expect("the brief form of a reply has at most REPLY_SUMMARY_MAX bytes")
         });
         self.put(slot, sequence, revision, payload);
     }

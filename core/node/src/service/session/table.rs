@@ -53,8 +53,8 @@ pub(super) struct CapturedSession {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
-    /// The id of the user who may use the session, or `NonZeroU64::MAX` for a session that the members use.
-    /// `None` until an identified caller claims the session.
+    /// The id of the user who may use the session, or `NonZeroU64::MAX` for a session that the members use. `None`
+    /// until an identified caller uses the session.
     owner: Option<NonZeroU64>,
     replies: Replies,
     /// Log time of the last request.
@@ -162,7 +162,9 @@ impl Sessions {
         if let Some(session) = self.by_id.remove(&id) {
             self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
             self.cached_bytes -= session.replies.shared_bytes();
-            session.owner.into_iter().for_each(|owner| self.owned.subtract(Tenant(owner.get()), 1));
+            if let Some(owner) = session.owner {
+                self.owned.subtract(Tenant(owner.get()), 1);
+            }
             self.expiry_queue.remove(&(session.check_at, id));
             if id.is_offered() {
                 self.ended.insert(id);
@@ -171,9 +173,9 @@ impl Sessions {
     }
 
     /// Assigns an unowned session to `owner`. Returns false if the session belongs to someone else.
-    pub fn claim(&mut self, id: SessionId, owner: NonZeroU64) -> bool {
-        if let Some(present) = self.by_id.get(&id).and_then(|session| session.owner) {
-            return present == owner;
+    pub fn try_assign_owner(&mut self, id: SessionId, owner: NonZeroU64) -> bool {
+        if let Some(current_owner) = self.by_id.get(&id).and_then(|session| session.owner) {
+            return current_owner == owner;
         }
         self.save_for_snapshot(id);
         if let Some(session) = self.by_id.get_mut(&id) {

@@ -23,13 +23,13 @@ struct Log {
     machine: Machine<Tape>,
     index: u64,
     sessions: Vec<SessionId>,
-    notes: Vec<NodeEvent>,
+    events: Vec<NodeEvent>,
 }
 
 impl Log {
     /// A log whose first batches open `session_count` sessions at log time zero.
     fn new(session_count: usize) -> Self {
-        let mut log = Self { machine: Machine::new(Tape::default(), TTL), index: 0, sessions: vec![], notes: vec![] };
+        let mut log = Self { machine: Machine::new(Tape::default(), TTL), index: 0, sessions: vec![], events: vec![] };
         for _ in 0..session_count {
             log.register(0);
         }
@@ -37,8 +37,8 @@ impl Log {
     }
 
     fn register(&mut self, time: u64) {
-        let answers = self.apply(time, &[Command::Register]);
-        let [CommandResult::Registered { session, ttl: TTL }] = answers[..] else { panic!("{answers:?}") };
+        let results = self.apply(time, &[Command::Register]);
+        let [CommandResult::Registered { session, ttl: TTL }] = results[..] else { panic!("{results:?}") };
         assert_eq!(session, SessionId { index: Index(self.index), position: 0 });
         self.sessions.push(session);
     }
@@ -56,18 +56,18 @@ impl Log {
     fn apply_batch(&mut self, batch: &Batch) -> Vec<CommandResult> {
         self.index += 1;
         let mut out = vec![];
-        let mut answers = vec![];
-        self.machine.apply(Index(self.index), batch, &mut out, &mut answers);
-        assert_eq!(answers.len(), batch.len(), "one answer per command");
+        let mut results = vec![];
+        self.machine.apply(Index(self.index), batch, &mut out, &mut results);
+        assert_eq!(results.len(), batch.len(), "one answer per command");
         assert_eq!(self.machine.audit(true), Ok(()));
-        self.notes = out
+        self.events = out
             .into_iter()
             .map(|output| match output {
                 Output::Event(node_event) => node_event,
                 other => panic!("the machine outputs only trace events: {other:?}"),
             })
             .collect();
-        answers
+        results
     }
 
     fn request(&self, session: usize, sequence: u64, acked: u64) -> Command {
@@ -90,7 +90,8 @@ impl Log {
     }
 }
 
-/// The expected answer to the `nth` executed request. `first` is false if the answer is to a duplicate of that request.
+/// The expected result of the `nth` executed request. `first` is false if the result is for a duplicate of that
+/// request.
 fn reply(nth: u64, first: bool) -> CommandResult {
     CommandResult::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
 }
@@ -103,7 +104,7 @@ fn a_repeated_request_gets_the_first_reply_and_executes_once() {
     let session = log.sessions[0];
     let sequence = Sequence(1);
     let executed = NodeEvent::Executed { index: Index(2), position: 0, session, sequence };
-    assert_eq!(log.notes, [executed, NodeEvent::Repeated { session, sequence }]);
+    assert_eq!(log.events, [executed, NodeEvent::Repeated { session, sequence }]);
     let second = log.request(0, 2, 0);
     assert_eq!(log.apply(0, &[second, request]), [reply(2, true), reply(1, false)]);
     assert_eq!(log.executed(), 2);
@@ -114,14 +115,14 @@ fn replies_of_any_length_are_repeated_byte_for_byte() {
     let mut log = Log::new(1);
     for (sequence, hundreds) in [(1, 0), (2, 1), (3, 0), (4, 255)] {
         let request = log.long_request(0, sequence, 0, hundreds);
-        let answers = log.apply(0, &[request.clone(), request.clone()]);
-        let later = log.apply_one(request);
-        let payload = |answer: &CommandResult| match answer {
+        let results = log.apply(0, &[request.clone(), request.clone()]);
+        let later_result = log.apply_one(request);
+        let payload = |result: &CommandResult| match result {
             CommandResult::Reply { payload, .. } => payload.clone(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(payload(&answers[0]).len(), 8 + usize::from(hundreds) * 100);
-        assert_eq!((payload(&answers[0]), payload(&answers[0])), (payload(&answers[1]), payload(&later)));
+        assert_eq!(payload(&results[0]).len(), 8 + usize::from(hundreds) * 100);
+        assert_eq!((payload(&results[0]), payload(&results[0])), (payload(&results[1]), payload(&later_result)));
     }
 }
 
@@ -149,7 +150,7 @@ fn a_window_of_requests_executes_in_any_order_and_each_once() {
 #[test]
 fn acked_sequence_is_stale_and_mark_never_decreases() {
     let mut log = Log::new(1);
-    for (sequence, acked, answer) in [
+    for (sequence, acked, expected) in [
         (1, 0, reply(1, true)),
         (0, 0, CommandResult::Stale),
         (3, 1, reply(2, true)),
@@ -160,13 +161,13 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
         (3, 0, reply(2, false)),
         (66, 0, reply(4, true)),
         (67, 0, CommandResult::OutOfWindow),
-        // Although the request is refused, the mark moves to 5, and the cached replies up to 5 are dropped.
+        // Although the request is rejected, the mark moves to 5, and the cached replies up to 5 are dropped.
         (70, 5, CommandResult::OutOfWindow),
         (4, 0, CommandResult::Stale),
         (69, 0, reply(5, true)),
     ] {
         let request = log.request(0, sequence, acked);
-        assert_eq!(log.apply_one(request), answer, "sequence {sequence}, acked {acked}");
+        assert_eq!(log.apply_one(request), expected, "sequence {sequence}, acked {acked}");
     }
 }
 
@@ -175,7 +176,7 @@ fn invalid_request_affects_only_its_session() {
     let mut log = Log::new(2);
     let cached = log.request(1, 1, 0);
     log.apply_one(cached.clone());
-    for (sequence, acked, answer) in [
+    for (sequence, acked, expected) in [
         (u64::MAX, 0, CommandResult::OutOfWindow),
         (0, 0, CommandResult::Stale),
         (5, 5, CommandResult::Stale),
@@ -187,12 +188,12 @@ fn invalid_request_affects_only_its_session() {
         (1, 0, CommandResult::Stale),
     ] {
         let request = log.request(0, sequence, acked);
-        assert_eq!(log.apply_one(request), answer, "sequence {sequence}, acked {acked}");
+        assert_eq!(log.apply_one(request), expected, "sequence {sequence}, acked {acked}");
     }
     assert_eq!(log.apply_one(cached), reply(1, false));
     log.sessions.push(SessionId { index: Index(u64::MAX), position: u32::MAX });
-    let of_unknown_session = log.request(2, 1, 0);
-    assert_eq!(log.apply_one(of_unknown_session), CommandResult::Expired);
+    let unknown_session_request = log.request(2, 1, 0);
+    assert_eq!(log.apply_one(unknown_session_request), CommandResult::Expired);
     assert_eq!(log.executed(), 3);
 }
 
@@ -203,22 +204,22 @@ fn sessions_expire_by_log_time_alone() {
     let keep_alive = Command::KeepAlive { session: log.sessions[1] };
     let request = log.request(2, 1, 0);
     log.apply(50, &[keep_alive, request]);
-    // Neither an older stamp nor a no-op advances log time.
+    // Neither an older timestamp nor a no-op advances log time.
     log.apply(20, &[]);
     log.apply_batch(&Batch::noop());
     assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(50), 3));
     log.apply(99, &[]);
-    assert_eq!((log.machine.sessions(), log.notes.len()), (3, 0));
+    assert_eq!((log.machine.sessions(), log.events.len()), (3, 0));
     // A request comes too late if its own batch advances log time to the session's expiry.
     let late = Command::KeepAlive { session: log.sessions[0] };
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
-    assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[0] }]);
+    assert_eq!(log.events, [NodeEvent::Expired { session: log.sessions[0] }]);
     assert_eq!(log.machine.expiries().session, Some(Time(150)));
-    let of_renewed = log.request(1, 1, 0);
-    let of_expired = log.request(0, 1, 0);
-    assert_eq!(log.apply(149, &[of_renewed, of_expired]), [reply(2, true), CommandResult::Expired]);
+    let renewed_request = log.request(1, 1, 0);
+    let expired_request = log.request(0, 1, 0);
+    assert_eq!(log.apply(149, &[renewed_request, expired_request]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
-    assert_eq!(log.notes, [NodeEvent::Expired { session: log.sessions[2] }]);
+    assert_eq!(log.events, [NodeEvent::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
     assert_eq!((log.machine.sessions(), log.machine.expiries().session), (0, None));
     log.register(u64::MAX);
@@ -237,7 +238,8 @@ fn a_longer_session_ttl_applies_to_open_sessions() {
     assert_eq!(log.machine.sessions(), 0);
 }
 
-/// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to stamp batches.
+/// A timestamp from the leader of `round`, which had executed the log up to `base_index` when it began to issue
+/// timestamps.
 fn timestamp(round: u64, base_index: u64, time: u64) -> Timestamp {
     Timestamp {
         time: Time(time),
@@ -256,8 +258,8 @@ fn timestamp_of_concurrent_leader_does_not_age_sessions() {
             log.apply_timestamped(timestamp(first_round, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
-        // The other leader started counting from the same log time, but earlier in real time, so its stamps are
-        // ahead. Its batches are applied, but their stamps do not advance log time.
+        // The other leader started counting from the same log time, but earlier in real time, so its timestamps are
+        // ahead. Its batches are applied, but their timestamps do not advance log time.
         assert_eq!(log.apply_timestamped(timestamp(other_round, 0, 500), &[]), []);
         assert_eq!(log.apply_timestamped(timestamp(other_round, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));
@@ -290,7 +292,7 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
     let request = log.request(1, 1, 0);
     let keep_alive = Command::KeepAlive { session: log.sessions[1] };
     assert_eq!(log.apply(0, &[request, keep_alive]), [CommandResult::Expired, CommandResult::Expired]);
-    assert_eq!((log.machine.sessions(), log.notes.len()), (1, 0));
+    assert_eq!((log.machine.sessions(), log.events.len()), (1, 0));
     assert_ne!(log.machine.state_hash(), before_close.state_hash());
 }
 
@@ -328,9 +330,9 @@ fn full_session_table_rejects_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();
     (0..Limits::DEFAULT.sessions).for_each(|_| batch.push(&Command::Register));
-    let answers = log.apply_batch(&batch.finish(Timestamp::without_leader(Time(0))));
-    assert_eq!(answers.iter().filter(|answer| **answer == CommandResult::Overloaded).count(), 1);
-    assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
+    let results = log.apply_batch(&batch.finish(Timestamp::without_leader(Time(0))));
+    assert_eq!(results.iter().filter(|result| **result == CommandResult::Overloaded).count(), 1);
+    assert_eq!((results.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
     assert_eq!(CommandResult::Overloaded.rejection(), Some(Rejection::OVERLOADED));
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply_one(request), reply(1, true));
@@ -339,18 +341,18 @@ fn full_session_table_rejects_registration_without_eviction() {
 }
 
 #[test]
-fn reply_over_cache_limit_is_cached_in_brief_form() {
+fn reply_over_cache_limit_is_cached_as_a_summary() {
     let mut sessions = Sessions::new(TTL);
     let id = SessionId { index: Index(1), position: 0 };
     sessions.register(id, Time(0));
-    let long = vec![7; Limits::DEFAULT.cached_reply_bytes - 10];
+    let long_reply = vec![7; Limits::DEFAULT.cached_reply_bytes - 10];
     sessions.with_replies(id, Time(0), |session, _| {
-        session.insert(Sequence(1), Revision(1), &long, long.len() + 10, |_| ())
+        session.insert(Sequence(1), Revision(1), &long_reply, long_reply.len() + 10, |_| ())
     });
     sessions.with_replies(id, Time(0), |session, cached_bytes| {
         let free_bytes = Limits::DEFAULT.cached_reply_bytes - cached_bytes;
         assert_eq!(free_bytes, 10);
-        session.insert(Sequence(2), Revision(2), &[0; 39], free_bytes, |brief| brief.extend_from_slice(b"brief"));
+        session.insert(Sequence(2), Revision(2), &[0; 39], free_bytes, |summary| summary.extend_from_slice(b"brief"));
         session.insert(Sequence(3), Revision(2), &[0; 38], free_bytes, |_| panic!("short replies are always cached"));
         let cached = |sequence| match session.look_up(Sequence(sequence)) {
             Lookup::Cached(cached) => cached.clone(),
@@ -373,12 +375,12 @@ fn the_replies_of_one_batch_are_bounded() {
         (0..60).for_each(|session| batch.push(&log.long_request(session, sequence, 0, 255)));
     }
     let batch = batch.finish(Timestamp::without_leader(Time(0)));
-    let answers = log.apply_batch(&batch);
+    let results = log.apply_batch(&batch);
     let admitted_count = Limits::DEFAULT.batch_reply_bytes / 25_508 + 1;
     assert_eq!(log.executed(), admitted_count);
-    assert!(answers[..admitted_count].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
-    assert!(answers[admitted_count..].iter().all(|answer| *answer == CommandResult::Overloaded));
-    // A refused request was not executed, and may be retried.
+    assert!(results[..admitted_count].iter().all(|result| matches!(result, CommandResult::Reply { first: true, .. })));
+    assert!(results[admitted_count..].iter().all(|result| *result == CommandResult::Overloaded));
+    // A rejected request was not executed, and may be retried.
     log.apply_batch(&batch);
     assert_eq!(log.executed(), 2 * admitted_count);
 }
@@ -425,25 +427,25 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
 fn same_batches_give_same_state_and_hash() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut one = Machine::new(Tape::default(), TTL);
-        let mut other = Machine::new(Tape::default(), TTL);
+        let mut machine = Machine::new(Tape::default(), TTL);
+        let mut other_machine = Machine::new(Tape::default(), TTL);
         let mut sessions = vec![];
         let mut clock = 0;
         let mut hashes = vec![];
         for index in (1..=300).map(Index) {
             let batch = random_batch(&mut rng, &sessions, &mut clock);
             let mut out = vec![];
-            let mut answers = vec![];
-            one.apply(index, &batch, &mut out, &mut answers);
+            let mut results = vec![];
+            machine.apply(index, &batch, &mut out, &mut results);
             let mut other_out = vec![];
-            let mut other_responses = vec![];
+            let mut other_results = vec![];
             let decoded = Batch::decode(Bytes::copy_from_slice(batch.bytes())).unwrap();
-            other.apply(index, &decoded, &mut other_out, &mut other_responses);
-            assert_eq!((&one, &out, &answers), (&other, &other_out, &other_responses));
-            assert_eq!(one.audit(false), Ok(()));
-            assert_eq!(one.state_hash(), other.state_hash());
-            hashes.push(one.state_hash());
-            sessions.extend(answers.iter().filter_map(|answer| match answer {
+            other_machine.apply(index, &decoded, &mut other_out, &mut other_results);
+            assert_eq!((&machine, &out, &results), (&other_machine, &other_out, &other_results));
+            assert_eq!(machine.audit(false), Ok(()));
+            assert_eq!(machine.state_hash(), other_machine.state_hash());
+            hashes.push(machine.state_hash());
+            sessions.extend(results.iter().filter_map(|result| match result {
                 CommandResult::Registered { session, .. } => Some(*session),
                 _ => None,
             }));
@@ -452,7 +454,7 @@ fn same_batches_give_same_state_and_hash() {
         hashes.sort_unstable();
         hashes.dedup();
         assert!(hashes.len() > 200, "the hash changes with the state: {} values", hashes.len());
-        assert!(one.revision() > Revision(100), "the batches execute requests: {}", one.revision());
+        assert!(machine.revision() > Revision(100), "the batches execute requests: {}", machine.revision());
     }
 }
 
@@ -463,7 +465,7 @@ fn f19_lowest_sequence_number_is_not_treated_as_duplicate() {
         let request = log.request(session, 1, 0);
         assert_eq!(log.apply_one(request), reply(1 + session as u64, true), "the lowest sequence number executes");
     }
-    // Zero is the acknowledged mark of a client that has received no answer. So a request with sequence number zero is
+    // Zero is the acknowledged mark of a client that has received no reply. So a request with sequence number zero is
     // stale, and is not executed.
     let request = log.request(0, 0, 0);
     assert_eq!(log.apply_one(request), CommandResult::Stale);
@@ -479,7 +481,7 @@ fn f20_session_ids_are_unique_and_replies_are_not_shared() {
     // More sessions are registered: one in a batch of its own, two in a shared batch, and one after all earlier
     // sessions have expired.
     log.register(0);
-    log.apply(0, &[Command::Register, Command::Register]).iter().for_each(|answer| match answer {
+    log.apply(0, &[Command::Register, Command::Register]).iter().for_each(|result| match result {
         CommandResult::Registered { session, .. } => log.sessions.push(*session),
         other => panic!("{other:?}"),
     });
@@ -514,7 +516,7 @@ fn an_offered_session_is_opened_once_however_many_end_after_it() {
     let expiring = offer(&mut log);
     assert_eq!(log.apply_one(log.request(expiring, 1, 0)), reply(1101, true));
     let copies: Vec<Command> = (0..=expiring).map(|session| log.request(session, 1, 0)).collect();
-    assert!(log.apply(TTL.0, &copies).iter().all(|answer| *answer == CommandResult::Expired));
+    assert!(log.apply(TTL.0, &copies).iter().all(|result| *result == CommandResult::Expired));
 }
 
 #[test]

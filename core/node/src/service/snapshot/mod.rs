@@ -6,14 +6,16 @@
 //! part     a 4-byte length, then that many bytes
 //! ```
 //! The first part is the *head*: the index, the log time, the configuration at that index, and the next configuration
-//! if it is already logged. Each configuration includes its voting disks and member addresses, if a configuration
-//! change has specified them. The head is followed by the sessions with their replies, and then by the service's parts.
+//! if it is already logged. Each configuration includes the ids of its members' data directories and their addresses,
+//! if a configuration change has specified them. The head is followed by the sessions with their replies, and then by
+//! the service's parts.
 //!
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
-//! same bytes, and a transfer started by one of them can be finished by another. Two [programs](crate::BinaryInfo) may
-//! encode a state differently. The checksums of their snapshots then differ, so no transfer mixes them.
+//! same bytes, and a transfer started by one of them can be finished by another. Two different
+//! [binaries](crate::BinaryInfo) may encode a state differently. The checksums of their snapshots then differ, so no
+//! transfer mixes them.
 //!
-//! A received stream may come from a damaged disk or a faulty peer. A part is processed only once it is complete, and
+//! A received stream may come from a corrupted disk or a faulty peer. A part is processed only once it is complete, and
 //! the state is used only if its hash is the expected one. Every part contributes to that hash, except for the
 //! configurations that follow the cluster's first configuration. Those configurations are covered by the snapshot's
 //! checksum.
@@ -58,7 +60,7 @@ impl Head {
         let epochs = || head.configurations.iter().map(|(_, change)| change.epoch);
         let is_in_range = [head.index.0, head.log_time.0].iter().all(|count| *count <= SNAPSHOT_COUNTER_MAX)
             && epochs().all(|epoch| epoch.0 <= u32::MAX / 2)
-            && epochs().is_sorted_by(|one, next| one.next() == *next);
+            && epochs().is_sorted_by(|previous, next| previous.next() == *next);
         if is_in_range && rest.is_empty() { Ok(head) } else { Err(SnapshotError) }
     }
 }

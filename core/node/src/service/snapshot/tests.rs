@@ -44,12 +44,12 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     let genesis = fixture.history.latest().clone();
     // `case` selects what a configuration change contains. Case 0 has only settings. Case 1 adds disks. Case 2 adds
     // disks, addresses and a higher feature level.
-    for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
-        let draft = ConfigurationSpec { window: 60, ..genesis.spec().clone() };
+    for (change_index, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
+        let spec = ConfigurationSpec { window: 60, ..genesis.spec().clone() };
         let disks = vec![DataDirectoryId(1); case.min(1)];
         let addresses = vec![Default::default(); case / 2];
-        let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), draft) };
-        fixture.history.observe(Index(at), &Batch::change(&change));
+        let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), spec) };
+        fixture.history.observe(Index(change_index), &Batch::change(&change));
         let blocks = fixture.snapshot();
         let mut restorer = Restorer::begin(&fixture.machine, &genesis);
         let restored = restorer.feed(&blocks[0]).and_then(|()| restorer.finish(index, state_hash));
