@@ -12,7 +12,8 @@ use iosdb_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The name of both a user and a role. The user must exist while authentication is on. The role grants every right.
+/// The name of both a user and a role. The user must exist while authentication is on. The role grants every
+/// permission.
 pub const ROOT: &str = "root";
 /// The built-in roles. Their `ios:` prefix ensures that a script written for etcd does not grant such a role by
 /// accident.
@@ -126,7 +127,7 @@ pub enum AuthRequest<'a> {
         name: &'a str,
     },
     Roles,
-    /// Only checks that the caller has this right.
+    /// Only checks that the caller has this permission.
     Check(ClusterPermission),
     /// Returns a user's password hash. Only a member may send this request, or any of the three token requests below.
     PasswordOf {
@@ -284,8 +285,8 @@ impl<'a> Codec<'a> for AuthRequest<'a> {
     }
 
     #[cold]
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        from_bytes(from.bytes()?)
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        from_bytes(input.bytes()?)
     }
 }
 
@@ -295,7 +296,7 @@ impl Codec<'_> for AuthReply {
     }
 
     #[cold]
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        from_bytes(from.bytes()?)
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
+        from_bytes(input.bytes()?)
     }
 }

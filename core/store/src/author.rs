@@ -14,10 +14,11 @@ pub struct ChangeTimestamp<'a> {
 }
 
 impl ChangeTimestamp<'_> {
-    /// The stamp of a change that was made before any batch had a time of day.
+    /// The timestamp of a change that was made before any batch had a time of day.
     pub const UNKNOWN: Self = ChangeTimestamp { time: UnixTime::UNKNOWN, author: Author::Unknown };
 }
 
+/// Who made a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author<'a> {
     Unknown,
@@ -49,13 +50,13 @@ impl<'a> Author<'a> {
         }
     }
 
-    /// Calls `take` with the bytes of the address, the user and the program, as [`Author::from_parts`] expects them.
-    pub(crate) fn with_parts<T>(self, take: impl FnOnce([&[u8]; 3]) -> T) -> T {
+    /// Calls `consume` with the bytes of the address, the user and the program, as [`Author::from_parts`] expects them.
+    pub(crate) fn with_parts<T>(self, consume: impl FnOnce([&[u8]; 3]) -> T) -> T {
         let [user, program] = [self.user(), self.program()].map(|text| text.unwrap_or_default().as_bytes());
         match self.address() {
-            Some(IpAddr::V4(ip)) => take([&ip.octets(), user, program]),
-            Some(IpAddr::V6(ip)) => take([&ip.octets(), user, program]),
-            None => take([&[], user, program]),
+            Some(IpAddr::V4(ip)) => consume([&ip.octets(), user, program]),
+            Some(IpAddr::V6(ip)) => consume([&ip.octets(), user, program]),
+            None => consume([&[], user, program]),
         }
     }
 
@@ -97,11 +98,11 @@ impl<'a> Codec<'a> for Author<'a> {
         }
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        if from.flag()? {
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        if input.flag()? {
             return Some(Author::LeaseExpiry);
         }
-        let parts = [from.bytes()?, from.bytes()?, from.bytes()?];
+        let parts = [input.bytes()?, input.bytes()?, input.bytes()?];
         Some(Self::from_parts(parts)).filter(|author| author.with_parts(|valid| valid == parts))
     }
 }
@@ -112,8 +113,8 @@ impl<'a> Codec<'a> for ChangeTimestamp<'a> {
         self.author.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(ChangeTimestamp { time: UnixTime(from.u64()?), author: Author::decode(from)? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(ChangeTimestamp { time: UnixTime(input.u64()?), author: Author::decode(input)? })
     }
 }
 

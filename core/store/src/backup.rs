@@ -5,6 +5,7 @@ use iosdb_core::service::KeptParts;
 
 pub type BackupFilter = iosdb_core::service::BackupFilter<StateParts>;
 
+/// Decides which parts of a snapshot go into a backup: all except the changes in the store's history.
 #[derive(Default, Debug)]
 pub struct StateParts {
     /// Whether the replicated service is the key-value store. `None` until the service's first part has arrived.
@@ -16,7 +17,7 @@ pub struct StateParts {
 
 impl KeptParts for StateParts {
     fn keeps(&mut self, part: &[u8]) -> bool {
-        self.point = self.point.or_else(|| store::point_in(part));
+        self.point = self.point.or_else(|| store::stream_point_in(part));
         !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
     }
 }

@@ -1,25 +1,28 @@
 //! Translates between the time of day and *steady time*.
 //!
-//! Steady time begins as the time of day, but ignores the steps of the clock and never goes back. Stamps, archives and
-//! ages use it. The calendar records each step with its *shift*: the time of day minus steady time, from then on.
+//! Steady time starts out equal to the time of day, but it ignores steps (jumps) of the clock and never goes back.
+//! Timestamps, archives and ages use it. The calendar records each step with its *shift*: the time of day minus steady
+//! time, from that step on.
 //!
-//! If a step returns to an earlier shift, the clock was wrong in between. Those steps are forgotten, which gives the
-//! changes of that period their true times. If a step stays, nobody knows whether the clock was wrong before it or
-//! after it. A time of day is then *doubtful*, unless only one of the clocks can be meant.
+//! If a step returns to an earlier shift, the clock was wrong in between. The steps in between are forgotten, which
+//! gives the changes of that period their true times. If a step is never reverted, it is unknown whether the clock was
+//! wrong before the step or after it. A time of day is then *doubtful* (ambiguous), unless it is plausible under only
+//! one of the shifts.
 
 use crate::codec::Cursor;
 use alloc::vec::Vec;
 use iosdb_core::{Nanos, UnixTime};
 
-/// A clock that has run this long since its step is taken to be right from then on.
+/// A clock that has run this long since its last step is trusted from then on.
 const SETTLING_PERIOD: Nanos = Nanos::secs(3600);
-/// Beyond this number, the smallest step is forgotten.
+/// If there are more steps than this, the smallest one is forgotten.
 const STEPS_MAX: usize = 64;
-/// The year 2100. Steady time does not follow a clock to a later date, where it would soon outgrow a stamp.
+/// The year 2100. Steady time does not follow a clock to a later date, because it would soon exceed [`LAST_TIME`].
 const IMPLAUSIBLE: UnixTime = UnixTime(4_102_444_800_000);
-/// The latest time that fits into a stamp. It is in the year 2109.
+/// The latest time that fits into the 42 bits of a stored timestamp. It is in the year 2109.
 pub(crate) const LAST_TIME: UnixTime = UnixTime((1 << 42) - 1);
 
+/// A jump of the clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Step {
     at: UnixTime,
@@ -29,7 +32,7 @@ struct Step {
     trusted_from: UnixTime,
 }
 
-/// All times in it are steady times.
+/// The current steady time, and the steps of the clock so far. All times in the fields are steady times.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Calendar {
     now: UnixTime,
@@ -42,7 +45,8 @@ impl Calendar {
         self.now
     }
 
-    /// When this cluster first learned the time. Earlier steps only serve to show the stamps from its backup.
+    /// When this cluster first learned the time. Earlier steps come from the backup that the cluster was restored from,
+    /// and are only used to display the timestamps in that backup.
     pub fn since(&self) -> UnixTime {
         self.since
     }
@@ -59,24 +63,26 @@ impl Calendar {
         steady.shifted(self.shift_at(steady))
     }
 
-    /// Takes the time of a batch, as in [`Timed::set_time_of_day`](iosdb_core::service::Timed::set_time_of_day).
+    /// Advances to the time of a batch, as in [`Timed::set_time_of_day`](iosdb_core::service::Timed::set_time_of_day).
     pub fn set(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         if !time.is_known() {
             return;
         }
-        let by = |shift: i64| time.shifted(shift.saturating_neg());
-        let steady = by(self.shift());
+        let steady_with = |shift: i64| time.shifted(shift.saturating_neg());
+        let steady = steady_with(self.shift());
         let is_first = !self.since.is_known();
         let has_stepped = if is_first { steady < self.now } else { stepped_after.is_some() };
         if !has_stepped && steady <= IMPLAUSIBLE {
             return self.advance(steady, self.shift());
         }
-        // A step has a millisecond of its own, so that it shifts no earlier stamp.
+        // Advance by at least one millisecond, so that the new shift does not apply to any existing timestamp.
         let expected = self.now + stepped_after.unwrap_or_default().max(Nanos::millis(1));
-        let fits = |shift: &i64| by(*shift).since(expected).max(expected.since(by(*shift))) <= UnixTime::TOLERANCE;
+        let fits = |shift: &i64| {
+            steady_with(*shift).since(expected).max(expected.since(steady_with(*shift))) <= UnixTime::TOLERANCE
+        };
         let known_shift = self.clocks().map(|(step, _)| step.shift).filter(fits).last();
         match known_shift {
-            Some(shift) => self.advance(by(shift), shift),
+            Some(shift) => self.advance(steady_with(shift), shift),
             None => self.advance(expected, time.0.wrapping_sub(expected.0).cast_signed()),
         }
     }
@@ -96,6 +102,7 @@ impl Calendar {
         }
     }
 
+    /// Records that `shift` applies from now on. If it applied earlier too, the steps since then are forgotten.
     fn step(&mut self, shift: i64) {
         let earlier = self.clocks().find(|(step, _)| step.shift == shift);
         match earlier {
@@ -111,51 +118,55 @@ impl Calendar {
         }
     }
 
-    /// The clocks that this cluster has had, each with its end.
+    /// The periods of constant shift in this cluster's lifetime, each as the step that began it and its end time.
     fn clocks(&self) -> impl Iterator<Item = (Step, UnixTime)> {
         let ends = self.steps.iter().map(|step| step.at).chain([UnixTime(u64::MAX)]);
         let since = if self.since.is_known() { self.since } else { self.now };
         [Step::default()].into_iter().chain(self.steps.iter().copied()).zip(ends).filter(move |(_, end)| *end > since)
     }
 
-    /// The steady time at a time of day. If that is doubtful, the error has the earliest and the latest candidate.
+    /// Converts a time of day to steady time. If the result is ambiguous, the error holds the earliest and the latest
+    /// candidate.
     pub fn steady_time(&self, time: UnixTime) -> Result<UnixTime, [UnixTime; 2]> {
-        let by = |step: &Step| time.shifted(step.shift.saturating_neg());
+        let steady_under = |step: &Step| time.shifted(step.shift.saturating_neg());
         let last = self.steps.last().copied().unwrap_or_default();
-        if last.trusted_from.is_known() && by(&last) >= last.trusted_from {
-            return Ok(by(&last));
+        if last.trusted_from.is_known() && steady_under(&last) >= last.trusted_from {
+            return Ok(steady_under(&last));
         }
-        // Nobody means a time long before the cluster began, or far in its future.
+        // Ignore candidates that lie long before the cluster's start or far in its future, because the caller cannot
+        // mean those.
         let lifetime = self.since - SETTLING_PERIOD..=self.now + SETTLING_PERIOD;
-        let mut clocks: Vec<_> = self.clocks().filter(|(step, _)| lifetime.contains(&by(step))).collect();
-        clocks.sort_by_key(|(step, _)| by(step));
+        let mut clocks: Vec<_> = self.clocks().filter(|(step, _)| lifetime.contains(&steady_under(step))).collect();
+        clocks.sort_by_key(|(step, _)| steady_under(step));
         match &clocks[..] {
-            [] => Ok(by(&last)),
-            [(step, end)] if (step.at..*end).contains(&by(step).max(self.since)) => Ok(by(step)),
-            // Steady time loses the downtime of a restart that comes with a step, so it is not exact across steps.
-            [(step, _)] => Err([by(step); 2]),
-            [(first, _), .., (last, _)] => Err([by(first), by(last)]),
+            [] => Ok(steady_under(&last)),
+            [(step, end)] if (step.at..*end).contains(&steady_under(step).max(self.since)) => Ok(steady_under(step)),
+            // Steady time does not count the downtime of a restart that coincides with a step, so a conversion across a
+            // step is not exact.
+            [(step, _)] => Err([steady_under(step); 2]),
+            [(first, _), .., (last, _)] => Err([steady_under(first), steady_under(last)]),
         }
     }
 
-    /// Prepares for a restored cluster.
+    /// Prepares the calendar for a restored cluster, which has yet to learn the time.
     pub(crate) fn restart(&mut self) {
         self.since = UnixTime::UNKNOWN;
     }
 
+    /// The steps in their stored form, three 64-bit words each.
     pub(crate) fn step_words(&self) -> impl Iterator<Item = [u64; 3]> {
         self.steps.iter().map(|step| [step.at.0, step.shift.cast_unsigned(), step.trusted_from.0])
     }
 
-    /// `from` has the words of all steps.
-    pub(crate) fn decode(now: UnixTime, since: UnixTime, from: &mut Cursor<'_>) -> Option<Self> {
+    /// Decodes a calendar. The remaining input must consist of the output of [`Calendar::step_words`].
+    pub(crate) fn decode(now: UnixTime, since: UnixTime, input: &mut Cursor<'_>) -> Option<Self> {
         let mut steps = Vec::new();
-        while !from.is_empty() && steps.len() < STEPS_MAX {
-            let at = UnixTime(from.u64()?);
-            let shift = from.u64()?.cast_signed();
-            steps.push(Step { at, shift, trusted_from: UnixTime(from.u64()?) });
+        while !input.is_empty() && steps.len() < STEPS_MAX {
+            let at = UnixTime(input.u64()?);
+            let shift = input.u64()?.cast_signed();
+            steps.push(Step { at, shift, trusted_from: UnixTime(input.u64()?) });
         }
-        let is_valid = from.is_empty() && steps.iter().map(|step| step.at).chain([now, LAST_TIME]).is_sorted();
+        let is_valid = input.is_empty() && steps.iter().map(|step| step.at).chain([now, LAST_TIME]).is_sorted();
         is_valid.then_some(Self { now, since, steps })
     }
 }
@@ -179,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_stays_leaves_doubt_until_the_end_of_its_settling_period() {
+    fn times_are_ambiguous_until_a_lasting_step_has_settled() {
         let mut calendar = stepped(0, 145);
         calendar.set(at(4045), None);
         assert_eq!([99, 100].map(|steady| calendar.time_of_day(at(steady))), [at(99), at(145)]);
@@ -189,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_far_off_from_the_start_leaves_no_doubt_after_its_correction() {
+    fn times_after_the_correction_of_a_far_off_clock_are_unambiguous() {
         let calendar = stepped(DAY, 100);
         assert_eq!(calendar.steady_time(at(110)), Ok(at(DAY + 110)));
         assert_eq!(calendar.steady_time(at(50)), Err([at(DAY + 50); 2]));

@@ -72,8 +72,8 @@ impl<'a> Cursor<'a> {
 /// Appends the length of `bytes`, and then `bytes`.
 pub fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     let length = u32::try_from(bytes.len()).expect("keys, values and requests are bounded far below 4 GiB");
-    // A few short fields usually follow. Reserve room for them too. Otherwise `out` would be reallocated for those
-    // fields, which would copy `bytes` a second time.
+    // A few short fields usually follow, so reserve capacity for them too. Otherwise `out` would be reallocated for
+    // those fields, which would copy `bytes` a second time.
     out.reserve(size_of::<u32>() + bytes.len() + 4 * size_of::<u64>());
     out.extend_from_slice(&length.to_le_bytes());
     out.extend_from_slice(bytes);
@@ -100,7 +100,7 @@ pub trait Codec<'a>: Sized {
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Returns `None` if the bytes are invalid.
-    fn decode(from: &mut Cursor<'a>) -> Option<Self>;
+    fn decode(input: &mut Cursor<'a>) -> Option<Self>;
 }
 
 impl<'a> Codec<'a> for &'a [u8] {
@@ -108,8 +108,8 @@ impl<'a> Codec<'a> for &'a [u8] {
         push_bytes(out, self);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        from.bytes()
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        input.bytes()
     }
 }
 
@@ -119,8 +119,8 @@ impl<'a, T: Codec<'a>> Codec<'a> for Option<T> {
         self.iter().for_each(|item| item.encode(out));
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        if from.flag()? { T::decode(from).map(Some) } else { Some(None) }
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        if input.flag()? { T::decode(input).map(Some) } else { Some(None) }
     }
 }
 
@@ -129,8 +129,8 @@ impl Codec<'_> for Nanos {
         push_words(out, [self.0]);
     }
 
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        from.u64().map(Nanos)
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
+        input.u64().map(Nanos)
     }
 }
 
@@ -139,8 +139,8 @@ impl<'a> Codec<'a> for LeaseId {
         push_words(out, [self.0]);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        from.u64().map(LeaseId)
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        input.u64().map(LeaseId)
     }
 }
 
@@ -150,9 +150,9 @@ impl<'a> Codec<'a> for Alarm {
         out.push(self.kind as u8);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let member = from.u64()?;
-        Some(Alarm { member, kind: *[AlarmKind::NoSpace, AlarmKind::Corrupt].get(usize::from(from.u8()?))? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let member = input.u64()?;
+        Some(Alarm { member, kind: *[AlarmKind::NoSpace, AlarmKind::Corrupt].get(usize::from(input.u8()?))? })
     }
 }
 

@@ -8,7 +8,7 @@
 //! let mut cluster = RamCluster::new(3, Store::default());
 //! let request = encode(&[Operation::put(b"greeting", b"hello"), Operation::get(b"greeting")])?;
 //! let reply = cluster.write(NodeId(0), request);
-//! let Reply::Outcomes(replies) = Reply::decode(&reply)? else { panic!("refused") };
+//! let Reply::Outcomes(replies) = Reply::decode(&reply)? else { panic!("rejected") };
 //! let OperationReply::Found(found) = &replies[1] else { panic!("a get finds keys") };
 //! assert_eq!(found.first().map(|pair| (pair.value, pair.metadata.version)), Some((&b"hello"[..], 1)));
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -17,11 +17,12 @@ pub struct WorkLimits {
     /// Keys that one request visits, with all its ranges, conditions and deletions, unless it has
     /// [`AllowLarge`](crate::Operation::AllowLarge).
     pub request_keys: usize,
-    /// The [work](iosdb_core::work) of one write, and of deleting the keys of one lease. It pays for deleting 150,000
-    /// short keys. A read gets half of it, and the expiries before a batch end after a tenth.
+    /// The limit on the [work](iosdb_core::work) of one write, and of deleting the keys of one lease. The default is
+    /// enough to delete 150,000 short keys. A read may use half of this limit. The expiry of leases before a batch
+    /// stops once it has used a tenth.
     pub request_work: Work,
-    /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A request with
-    /// `AllowLarge` has no such limit.
+    /// Bytes of watch events that the deletions of one request, or the expiry or revocation of one lease, may cause. A
+    /// request with `AllowLarge` has no such limit.
     pub deletion_bytes: usize,
     /// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches

@@ -26,10 +26,10 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
         u32::MAX => u32::MAX,
         limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|rest| *rest > 0)?,
     };
-    let at = if range.at == Revision(0) { revision } else { range.at };
+    let read_revision = if range.at == Revision(0) { revision } else { range.at };
     let keys = range.keys.starting_at(found.next);
     let continuation = range.continuation.or(Some(0));
-    encode(&[Operation::Range(Range { keys, at, limit, continuation, ..range })]).ok()
+    encode(&[Operation::Range(Range { keys, at: read_revision, limit, continuation, ..range })]).ok()
 }
 
 /// Whether a range in `operations` was cut short by the reply's size limit, before the range reached its own `limit`.

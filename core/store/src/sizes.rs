@@ -17,6 +17,7 @@ pub const LARGEST_KEYS_MAX: usize = 10;
 /// The maximum length of the search text in [`Measure::Matches`].
 pub const SEARCH_BYTES_MAX: usize = 256;
 
+/// A request for one page of sizes of the keys that begin with `prefix`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SizeQuery<'a> {
     pub prefix: &'a [u8],
@@ -85,15 +86,15 @@ impl<'a> Codec<'a> for SizeQuery<'a> {
         }
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let prefix = from.bytes()?;
-        let cursor = from.bytes()?;
-        let limit = from.u32()?;
-        let measure = match from.u8()? {
-            0 => Measure::Keys { depth: from.u8()? },
-            1 => Measure::History { depth: from.u8()? },
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let prefix = input.bytes()?;
+        let cursor = input.bytes()?;
+        let limit = input.u32()?;
+        let measure = match input.u8()? {
+            0 => Measure::Keys { depth: input.u8()? },
+            1 => Measure::History { depth: input.u8()? },
             2 => Measure::Children,
-            3 => Measure::Matches(from.bytes().filter(|text| text.len() <= SEARCH_BYTES_MAX)?),
+            3 => Measure::Matches(input.bytes().filter(|text| text.len() <= SEARCH_BYTES_MAX)?),
             _ => return None,
         };
         Some(Self { prefix, measure, cursor, limit })
@@ -108,10 +109,10 @@ impl<'a> Codec<'a> for SizePage<'a> {
         push_bytes(out, self.cursor.unwrap_or_default());
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let rows = List::new(from.bytes()?);
-        let largest = List::new(from.bytes()?);
-        let page = Self { rows, largest, cursor: from.flag()?.then_some(from.bytes()?) };
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let rows = List::new(input.bytes()?);
+        let largest = List::new(input.bytes()?);
+        let page = Self { rows, largest, cursor: input.flag()?.then_some(input.bytes()?) };
         (rows.is_valid() && largest.is_valid()).then_some(page)
     }
 }
@@ -123,8 +124,8 @@ impl<'a> Codec<'a> for SizeRow<'a> {
         push_words(out, [self.count, self.bytes]);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { name: from.bytes()?, is_prefix: from.flag()?, count: from.u64()?, bytes: from.u64()? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { name: input.bytes()?, is_prefix: input.flag()?, count: input.u64()?, bytes: input.u64()? })
     }
 }
 

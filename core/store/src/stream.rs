@@ -1,4 +1,4 @@
-//! The stream of changes, which a backup program reads from the store. This file has that program's requests, and the
+//! The stream of changes, which a backup client reads from the store. This file has that client's requests, and the
 //! encoding of the stream in replies and in segments (the archive's files of changes).
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! change   00 key value lease                        put
 //!          01 key                                    delete
 //!          02 lease ttl owner next_lease_id          grant a lease
-//!          03 lease                                  end a lease
+//!          03 lease                                  remove a lease
 //!          04 auth_request                           change users or roles
 //!          05                                        raise the revision
 //!          06 shift                                  a step of the clocks
@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use core::num::NonZeroU64;
 use iosdb_core::{ClusterId, LeaseId, Nanos, Revision, UnixTime};
 
-/// A request of a program that takes backups.
+/// A request of a client that takes backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackupRequest {
     /// Makes the store record its changes in the stream from now on. The reply is an empty [`Page`] at the end of the
@@ -54,18 +54,18 @@ impl Codec<'_> for BackupRequest {
         }
     }
 
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        match from.u8()? {
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
+        match input.u8()? {
             0 => Some(Self::Follow),
-            1 => Some(Self::Read { position: from.u64()?, time: UnixTime(from.u64()?) }),
-            2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Nanos(from.u64()?) }),
-            3 => Some(Self::IsAncestor(ClusterId(u128::from(from.u64()?) | u128::from(from.u64()?) << 64))),
+            1 => Some(Self::Read { position: input.u64()?, time: UnixTime(input.u64()?) }),
+            2 => Some(Self::Report { time: UnixTime(input.u64()?), warn_after: Nanos(input.u64()?) }),
+            3 => Some(Self::IsAncestor(ClusterId(u128::from(input.u64()?) | u128::from(input.u64()?) << 64))),
             _ => None,
         }
     }
 }
 
-/// A place between two changes of the stream.
+/// A position between two changes of the stream, with the time and the revision at that position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Point {
     /// The position of the next change.
@@ -89,12 +89,12 @@ impl Codec<'_> for Point {
         push_words(out, [self.position, self.time.0, self.revision.0, self.shift.cast_unsigned()]);
     }
 
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
         Some(Self {
-            position: from.u64()?,
-            time: UnixTime(from.u64()?),
-            revision: Revision(from.u64()?),
-            shift: from.u64()?.cast_signed(),
+            position: input.u64()?,
+            time: UnixTime(input.u64()?),
+            revision: Revision(input.u64()?),
+            shift: input.u64()?.cast_signed(),
         })
     }
 }
@@ -118,8 +118,8 @@ impl<'a> Codec<'a> for Page<'a> {
         push_bytes(out, self.records);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { first: from.u64()?, end: Point::decode(from)?, more: from.flag()?, records: from.bytes()? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { first: input.u64()?, end: Point::decode(input)?, more: input.flag()?, records: input.bytes()? })
     }
 }
 
@@ -172,9 +172,9 @@ fn push_slice(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Decodes a number or a slice, which are encoded as in `postcard`.
-fn take<'a, T: serde::Deserialize<'a>>(from: &mut Cursor<'a>) -> Option<T> {
-    let (value, rest) = postcard::take_from_bytes(from.rest()).ok()?;
-    *from = Cursor::new(rest);
+fn take<'a, T: serde::Deserialize<'a>>(input: &mut Cursor<'a>) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(input.rest()).ok()?;
+    *input = Cursor::new(rest);
     Some(value)
 }
 
@@ -211,18 +211,18 @@ impl<'a> Codec<'a> for StreamChange<'a> {
         }
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(match from.u8()? {
-            0 => Self::Put { key: take(from)?, value: take(from)?, lease: LeaseId(take(from)?) },
-            1 => Self::Delete { key: take(from)? },
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(match input.u8()? {
+            0 => Self::Put { key: take(input)?, value: take(input)?, lease: LeaseId(take(input)?) },
+            1 => Self::Delete { key: take(input)? },
             2 => {
-                let [lease, ttl, owner, id_counter]: [u64; 4] = take(from)?;
+                let [lease, ttl, owner, id_counter]: [u64; 4] = take(input)?;
                 Self::Grant { lease: LeaseId(lease), ttl: Nanos(ttl), owner: NonZeroU64::new(owner), id_counter }
             }
-            3 => Self::EndLease { lease: LeaseId(take(from)?) },
-            4 => Self::Auth(AuthRequest::decode(from)?),
+            3 => Self::EndLease { lease: LeaseId(take(input)?) },
+            4 => Self::Auth(AuthRequest::decode(input)?),
             5 => Self::RaiseRevision,
-            6 => Self::Step { shift: from.u64()?.cast_signed() },
+            6 => Self::Step { shift: input.u64()?.cast_signed() },
             _ => return None,
         })
     }
@@ -232,7 +232,9 @@ impl<'a> Codec<'a> for StreamChange<'a> {
 #[derive(Default)]
 pub(crate) struct RecordWriter {
     pub bytes: Vec<u8>,
+    /// The revision and the time of the previous record.
     previous: [u64; 2],
+    /// The number of authors in this page so far.
     authors: u64,
 }
 

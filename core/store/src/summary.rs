@@ -14,8 +14,8 @@ impl<'a> Summary<'a> {
     /// `None` if the request is malformed. The running time does not grow with the length of the request.
     pub fn of_request(request: &'a [u8]) -> Option<Self> {
         // `AllowRewrites` and `AllowLarge` only set a flag for later operations. Up to two such flags are skipped.
-        let is_flag = |it: &_| matches!(it, Operation::AllowRewrites | Operation::AllowLarge);
-        let operation = List::new(request).into_iter().flatten().take(3).find(|it| !is_flag(it))?;
+        let is_flag = |operation: &_| matches!(operation, Operation::AllowRewrites | Operation::AllowLarge);
+        let operation = List::new(request).into_iter().flatten().take(3).find(|operation| !is_flag(operation))?;
         Some(Self { operation: operation.name(), keys: first_keys(operation, DEPTH_MAX) })
     }
 

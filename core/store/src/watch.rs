@@ -5,7 +5,7 @@
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         `entry*` holds the previous entry, if any
 //! ```
-//! A watch is a position in the history, not a queue. A member asks the store for the events from some revision on,
+//! A watch is a position in the history, not a queue. A member queries the store for the events from some revision on,
 //! and the store returns them with the revision at which to continue. So a watch survives a snapshot restore, and a
 //! slow watcher needs no buffer.
 
@@ -18,7 +18,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::service::ChangeKind;
 
-/// The encoded size of a deletion event in bytes, without the previous entry.
+/// The encoded size of a deletion event in bytes, without the previous entry: the revision (8), the entry, the flag
+/// `deleted` (1), and the length of the empty list of previous entries (4).
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {
     8 + PAIR_OVERHEAD_BYTES + key.len() + 1 + 4
 }
@@ -70,9 +71,9 @@ impl<'a> Codec<'a> for Watch<'a> {
         out.push(previous | no_puts << 1 | no_deletes << 2 | stale << 3);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let keys = Keys::decode(from)?;
-        let flags = from.u8().filter(|flags| *flags < 16)?;
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let keys = Keys::decode(input)?;
+        let flags = input.u8().filter(|flags| *flags < 16)?;
         Some(Self {
             keys,
             previous: flags & 1 != 0,

@@ -45,8 +45,8 @@ impl Object {
         }
     }
 
-    /// The object's name. It contains the cluster id, and the time, revision and position of each of the object's
-    /// points. A point with a shift also has its time of day.
+    /// The object's name. It contains the cluster id, and the steady time, revision and position of each of the
+    /// object's points. If a point's time of day differs from its steady time, the name contains the time of day too.
     pub fn name(self, cluster: ClusterId) -> String {
         let text = |point: Point| {
             let text = format!("{:013}-{}-{}", point.time.0, point.revision.0, point.position);
@@ -77,7 +77,7 @@ impl Object {
         (object.name(cluster) == name).then_some((cluster, object))
     }
 
-    /// The checksum covers the object's name as well as its content, so that a renamed segment counts as damaged.
+    /// The checksum covers the object's name as well as its content, so that a renamed segment counts as corrupted.
     pub(super) fn checksum(self, cluster: ClusterId, content: &[u8]) -> [u8; 8] {
         xxh3_64_with_seed(content, xxh3_64(self.name(cluster).as_bytes())).to_le_bytes()
     }
@@ -86,7 +86,7 @@ impl Object {
 /// The time or revision at which a replay stops, inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// A steady time. [`Catalog::resolve`] finds it for a time of day.
+    /// A steady time (see [`Calendar`]). [`Catalog::resolve`] converts a time of day to it.
     Time(UnixTime),
     /// The replay also applies any archived changes of leases and users between this revision and the next.
     Revision(Revision),
@@ -122,7 +122,8 @@ pub enum Uncovered {
     BeginsAt(Point),
     Gap(Period),
     EndsAt(Point),
-    /// The lowest and the highest revision that the time may mean.
+    /// The time of day is ambiguous, because a clock was stepped or is wrong. Holds the lowest and the highest revision
+    /// that the time may refer to.
     Doubtful([Revision; 2]),
 }
 
@@ -173,10 +174,12 @@ impl Catalog {
         }
     }
 
-    /// Turns a time of day into steady time. If the archive reaches beyond `future`, the cluster's clock or the
-    /// caller's is wrong, so every time is doubtful.
-    pub fn resolve(&self, at: Until, future: UnixTime) -> Result<Until, Uncovered> {
-        let Until::Time(time) = at else { return Ok(at) };
+    /// Converts a limit that is given as a time of day to steady time.
+    ///
+    /// `future` is a time that the caller's clock has not reached yet. If the archive extends beyond it, then either
+    /// the cluster's clock or the caller's is wrong, so every time is rejected as [`Uncovered::Doubtful`].
+    pub fn resolve(&self, until: Until, future: UnixTime) -> Result<Until, Uncovered> {
+        let Until::Time(time) = until else { return Ok(until) };
         let points: BTreeSet<_> = self.bases.iter().chain(self.segments.iter().map(|segment| &segment.end)).collect();
         let (first, last) = points.first().zip(points.last()).ok_or(Uncovered::NoBase)?;
         let mut calendar = Calendar::default();
@@ -277,8 +280,8 @@ impl Catalog {
         self.bases.last().into_iter().flat_map(objects)
     }
 
-    /// An object that is not needed to restore any state from `base` on. Bases come before segments, so an interrupted
-    /// pruning leaves no gap.
+    /// An object that is not needed to restore any state from `base` on. Bases are returned before segments, so that an
+    /// interrupted pruning leaves no gap.
     pub(super) fn superseded_by(&self, base: Point) -> Option<Object> {
         let older_base = self.bases.first().filter(|first| **first < base).copied().map(Object::Base);
         older_base.or(self.segments.first().filter(|segment| segment.end <= base).copied().map(Object::Segment))

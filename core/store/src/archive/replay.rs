@@ -9,6 +9,7 @@ use iosdb_core::ClusterId;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CorruptedSegment;
 
+/// Executes a [`Plan`] on a store.
 #[derive(Debug)]
 pub struct Replay<'a> {
     store: &'a mut Store,

@@ -45,15 +45,16 @@ fn a_point_in_time_in_a_gap_cannot_be_restored() {
     assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state is no fallback for the newest");
 }
 
-/// The tasks of a follower that keeps ten seconds. Its reports succeed, and `verdict` answers what it reads back.
+/// The tasks of a writer that keeps states restorable for ten seconds. All tasks succeed, and `verdict` gives the
+/// result for each object that the writer reads back.
 fn tasks(catalog: Catalog, local_seconds: u64, verdict: impl Fn(Object) -> Option<Verdict>) -> Vec<Task> {
     let options = FollowOptions { keep_for: Some(Nanos::secs(10)), segment_every: Nanos::ZERO, ..Default::default() };
-    let mut follower = ArchiveWriter::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
+    let mut writer = ArchiveWriter::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
     let mut tasks = Vec::new();
     for _ in 0..9 {
-        for task in follower.poll(Time::ZERO) {
+        for task in writer.poll(Time::ZERO) {
             let verdict = if let Task::Verify(object) = task { verdict(object) } else { None };
-            follower.finish(Time::ZERO, &task, Some(Done { verdict, ..Done::default() })).unwrap();
+            writer.finish(Time::ZERO, &task, Some(Done { verdict, ..Done::default() })).unwrap();
             tasks.push(task);
         }
     }
@@ -68,18 +69,18 @@ fn pruning_and_reports_rely_only_on_objects_that_were_read_back() {
         let report = BackupRequest::Report { time: point(15).time, warn_after: FollowOptions::default().warn_after };
         [Task::Delete(Object::Base(point(1))), Task::Write(report)].map(|task| tasks.contains(&task))
     };
-    let [kept, newest] = [5, 12].map(|base| Object::Base(point(base)));
-    assert_eq!(prunes_and_reports(kept, Some(Verdict::Unknown)), [true, true]);
-    assert_eq!(prunes_and_reports(newest, Some(Verdict::Unknown)), [false, false]);
+    let [kept_base, newest_base] = [5, 12].map(|base| Object::Base(point(base)));
+    assert_eq!(prunes_and_reports(kept_base, Some(Verdict::Unknown)), [true, true]);
+    assert_eq!(prunes_and_reports(newest_base, Some(Verdict::Unknown)), [false, false]);
     for verdict in [None, Some(Verdict::Lost)] {
-        assert_eq!(prunes_and_reports(kept, verdict), [false, true]);
-        assert_eq!(prunes_and_reports(newest, verdict), [false, false]);
+        assert_eq!(prunes_and_reports(kept_base, verdict), [false, true]);
+        assert_eq!(prunes_and_reports(newest_base, verdict), [false, false]);
         assert_eq!(prunes_and_reports(Object::Segment(period(1, 15)), verdict), [false, false]);
     }
 }
 
 #[test]
-fn a_restarted_follower_does_not_move_the_last_backup_into_the_past() {
+fn a_restarted_writer_does_not_move_the_last_backup_into_the_past() {
     let tasks = tasks(catalog(&[1], &[(1, 5), (5, 9), (9, 15)]), 15, |_| Some(Verdict::Intact));
     let mut times = Vec::from_iter(tasks.into_iter().filter_map(|task| match task {
         Task::Write(BackupRequest::Report { time, .. }) => Some(time),
@@ -107,7 +108,8 @@ fn a_leap_of_all_clocks_does_not_age_the_bases() {
 #[test]
 fn names_show_whether_a_time_is_doubtful() {
     let resolve = |shifts: [i64; 3], future| {
-        let bases = [10, 20, 30].into_iter().zip(shifts).map(|(at, shift)| Object::Base(Point { shift, ..point(at) }));
+        let bases =
+            [10, 20, 30].into_iter().zip(shifts).map(|(number, shift)| Object::Base(Point { shift, ..point(number) }));
         let catalog = Catalog::new(CLUSTER, bases.map(|base| Object::parse(&base.name(CLUSTER)).unwrap().1));
         catalog.resolve(Until::Time(point(25).time), point(future).time)
     };
@@ -117,29 +119,29 @@ fn names_show_whether_a_time_is_doubtful() {
     assert_eq!(resolve([0; 3], 29), Err(Uncovered::Doubtful([20, 30].map(Revision))));
 }
 
-/// Found by seed 71020365. The follower stored a base, believed that this had failed, and stored a second base. Then it
-/// died before it had stored any segment.
+/// Found by seed 71020365. The writer stored a base, believed that this had failed, and stored a second base. Then it
+/// crashed before it had stored any segment.
 #[test]
 fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_first_base() {
-    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     // The closure resumes the archive from a cluster that made its eighth change at `time`. It returns the position and
-    // the result of each of the follower's first two reads.
+    // the result of each of the writer's first two reads.
     let resume = |time| {
         let mut store = Store::default();
         store.set_time_of_day(UnixTime(1000), None);
-        store.apply(&at, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
+        store.apply(&context, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
         for change in 1..=8 {
             store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }), None);
-            store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
+            store.apply(&context, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
-        let mut follower =
+        let mut writer =
             ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
         [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
-            let task = follower.poll(now).remove(0);
+            let task = writer.poll(now).remove(0);
             let mut reply = Vec::new();
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
             store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-            (position, follower.finish(now, &task, Some(Done { reply: Some(reply.into()), ..Done::default() })))
+            (position, writer.finish(now, &task, Some(Done { reply: Some(reply.into()), ..Done::default() })))
         })
     };
     assert_eq!(resume(8000), [(8, Ok(())), (3, Ok(()))]);
@@ -148,7 +150,7 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
 
 #[test]
 fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
-    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     // The archive ends at time 2000, after two changes. The closure resumes the archive from a store that has made
     // `changes` at `time`. It returns the result of the first read, and whether a base is taken.
     let resume = |time, changes: &[Operation<'_>]| {
@@ -156,16 +158,15 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
         let mut reply = Vec::new();
         store.set_time_of_day(UnixTime(time), None);
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
-            store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
+            store.apply(&context, &encode_list(&[*operation]), &mut Vec::new());
         }
-        let mut follower =
+        let mut writer =
             ArchiveWriter::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
-        let mut tasks = follower.poll(Time::ZERO);
+        let mut tasks = writer.poll(Time::ZERO);
         let Task::Read(read) = tasks[0] else { panic!("not a read") };
         store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-        let result =
-            follower.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), ..Done::default() }));
-        tasks.extend(follower.poll(Time::ZERO));
+        let result = writer.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), ..Done::default() }));
+        tasks.extend(writer.poll(Time::ZERO));
         (result, tasks.contains(&Task::TakeBase))
     };
     let put = Operation::put_with_lease(b"key", b"value", LeaseId::NONE);
@@ -186,7 +187,7 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
     let lease = LeaseId(5);
     store.set_time_of_day(UnixTime(1000), None);
     let base = store.clone();
-    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     for operation in [
         Operation::Backup(BackupRequest::Follow),
         Operation::Grant { lease, ttl: Nanos::secs(1) },
@@ -195,7 +196,7 @@ fn base_and_page() -> (Store, Period, Vec<u8>) {
         Operation::RaiseRevision { revision: Revision(9) },
         Operation::Revoke { lease },
     ] {
-        store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
+        store.apply(&context, &encode_list(&[operation]), &mut Vec::new());
     }
     let mut reply = Vec::new();
     let mut bytes = Vec::new();

@@ -1,7 +1,8 @@
 //! Decides which objects the [`ArchiveWriter`](super::ArchiveWriter) reads back, and what follows from the results.
 //!
-//! A name in the catalog does not prove that a restore would work. So the objects that the newest state needs are read
-//! back after they are stored, and again at an interval. So is the oldest base that remains after a pruning.
+//! An object's name in the catalog does not prove that a restore would work. So the objects that are needed to restore
+//! the newest state are read back after they are stored, and again periodically. The oldest base that would remain
+//! after a pruning is also read back, before anything older is deleted.
 
 use super::{Catalog, Object, Point};
 use alloc::collections::BTreeMap;
@@ -11,9 +12,9 @@ use iosdb_core::{Nanos, Time, UnixTime};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Intact,
-    /// The file exists, but this process cannot vouch for it, for example because another process has encrypted it.
+    /// The file exists, but this process cannot verify it, for example because another process has encrypted it.
     Unknown,
-    /// The file is missing or damaged.
+    /// The file is missing or corrupted.
     Lost,
 }
 
@@ -25,7 +26,8 @@ pub(super) struct Verifier {
     kept_base: Option<Point>,
     /// The newest state whose objects were all read back.
     pub restorable: Option<Point>,
-    /// The end of the object at which a restore of the newest state may fail. Only a new base helps then.
+    /// The end of the first object that may make a restore of the newest state fail. If there is such an object, only a
+    /// new base makes the newest state restorable again.
     pub broken_at: Option<Point>,
 }
 
@@ -34,7 +36,8 @@ impl Verifier {
         self.results.get(&object).map(|(_, verdict)| *verdict)
     }
 
-    /// `result` is `None` if the object was stored again, deleted, or could not be read.
+    /// Records the result of reading `object` back, and recomputes `restorable` and `broken_at`. `result` is `None` if
+    /// the object was stored again, was deleted, or could not be read.
     pub fn record(&mut self, catalog: &Catalog, object: Object, result: Option<(Time, Verdict)>) {
         match result {
             Some(result) => self.results.insert(object, result),
@@ -45,7 +48,7 @@ impl Verifier {
         for object in catalog.newest_objects() {
             match (object, self.verdict(object)) {
                 (_, None) => break,
-                // An unknown segment after an intact base comes from a second follower, which reads it back itself.
+                // An unverifiable segment after an intact base comes from a second writer, which verifies it itself.
                 (_, Some(Verdict::Intact)) | (Object::Segment(_), Some(Verdict::Unknown)) => {
                     self.restorable = Some(object.end());
                 }
@@ -71,7 +74,7 @@ impl Verifier {
         let old_bases = catalog.bases.iter().copied().take_while(|base| base.time <= time);
         let base = old_bases.filter(|base| self.verdict(Object::Base(*base)) != Some(Verdict::Lost)).last()?;
         if self.kept_base.replace(base) != Some(base) {
-            // An earlier result may be days old.
+            // Verify the base again before relying on it, because an earlier result may be days old.
             self.record(catalog, Object::Base(base), None);
         }
         self.restorable.and(self.verdict(Object::Base(base))).and(catalog.superseded_by(base))

@@ -1,8 +1,8 @@
 //! The logic of `ios backup --follow`, without I/O.
 //!
-//! The follower hands out [`Task`]s, at most one of each kind at a time, and is told how each has ended. So the
-//! follower keeps reading while a slow backup target stores a segment, and keeps storing segments while a large base is
-//! copied.
+//! The [`ArchiveWriter`] hands [`Task`]s to its driver, at most one of each kind at a time, and the driver reports the
+//! result of each. Tasks of different kinds run concurrently, so the writer keeps reading while a slow backup target
+//! stores a segment, and keeps storing segments while a large base is copied.
 //!
 //! The [parent module](super) defines the terms *stream*, *position*, *base* and *segment*. To *seal* a segment is to
 //! stop adding changes to it and to queue it for storing.
@@ -14,11 +14,12 @@ use bytes::Bytes;
 use core::mem;
 use iosdb_core::{Nanos, Time, UnixTime};
 
+/// The intervals and limits of an [`ArchiveWriter`].
 #[derive(Clone, Copy, Debug)]
 pub struct FollowOptions {
     /// The pause after a read that has reached the end of the stream.
     pub read_every: Nanos,
-    /// The interval at which segments are sealed, and at which the follower reports its progress to the cluster.
+    /// The interval at which segments are sealed, and at which the writer reports its progress to the cluster.
     pub segment_every: Nanos,
     /// While the cluster is idle, an empty segment is stored at this interval, to record that nothing has changed.
     pub empty_segment_every: Nanos,
@@ -32,7 +33,7 @@ pub struct FollowOptions {
     pub keep_for: Option<Nanos>,
     /// Members warn once the newest restorable state is older than this.
     pub warn_after: Nanos,
-    /// A segment ends early at this size.
+    /// A segment is sealed early when it reaches this size.
     pub segment_bytes: usize,
     /// Reading pauses while this many segments wait to be stored.
     pub queued_segments: usize,
@@ -75,13 +76,13 @@ pub struct Done {
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
     pub verdict: Option<Verdict>,
-    /// The objects that [`Task::TakeBase`] has listed. Without this listing, the follower would not know of some
-    /// objects and would never prune them: a base that was stored although its task failed, or a segment that arrived
-    /// late from an earlier follower.
+    /// The objects that [`Task::TakeBase`] has listed. Without this listing, the writer would not know of some objects
+    /// and would never prune them: a base that was stored although its task failed, or a segment that arrived late from
+    /// an earlier writer.
     pub listed: Vec<Object>,
 }
 
-/// Something to tell the operator. The follower goes on, except after [`FollowError::Diverged`].
+/// A problem to report to the operator. The writer continues, except after [`FollowError::Diverged`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FollowError {
     /// The cluster no longer has the changes after this point.
@@ -119,15 +120,16 @@ struct Timers {
     verify: Time,
 }
 
+/// Reads the stream of changes from a cluster, and maintains the archive.
 #[derive(Debug)]
 pub struct ArchiveWriter {
     options: FollowOptions,
     /// The objects that are known to be stored.
     catalog: Catalog,
     verifier: Verifier,
-    /// When this follower started, by the monotonic clock and as a time of day.
+    /// When this writer started, by the monotonic clock and as a time of day.
     started: (Time, UnixTime),
-    /// The time of the oldest base, before this follower has pruned any.
+    /// The time of the oldest base, before this writer has pruned any.
     oldest_time: Option<UnixTime>,
     timers: Timers,
     /// The segment that is being filled. `None` until the cluster has said where its stream ends.
@@ -145,10 +147,11 @@ pub struct ArchiveWriter {
     may_have_diverged: bool,
     /// The last base, if it is ahead of the segments. The first read starts there, only to detect a divergence.
     unverified_base: Option<Point>,
-    /// Where the archive ended at the last report, unless that has failed.
+    /// The position of the restorable state in the last report. `None` if that report failed or named no state.
     reported_position: Option<u64>,
-    /// Where the archive ended at the start, or at the last report. No earlier state is reported: while a restarted
-    /// follower reads the archive back, the cluster would take the age of its base for the age of the last backup.
+    /// The end of the archive at the start, or at the last report. No earlier state is reported. Otherwise, while a
+    /// restarted writer is still reading the archive back, the cluster would mistake the age of the base for the age of
+    /// the last backup.
     report_floor: Option<Point>,
     next_periodic_base: Time,
     base_retry_delay: Nanos,
@@ -157,7 +160,7 @@ pub struct ArchiveWriter {
 }
 
 impl ArchiveWriter {
-    /// A follower that continues the archive with this catalog, which may be empty.
+    /// Creates a writer that continues the archive with this catalog, which may be empty.
     pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
         // Without segments, the stream starts at the first base. Starting at a later base would leave a gap.
@@ -213,16 +216,16 @@ impl ArchiveWriter {
             self.seal(now);
         }
         // Returns whether a task may begin now, and if so marks its kind as running.
-        let begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
+        let try_begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
         let mut tasks = Vec::new();
         if let Some(open_segment) = self.open_segment {
             let may_read = self.queue.len() < self.options.queued_segments && self.reads_left != Some(0);
-            if may_read && begin(&mut self.timers.read) {
+            if may_read && try_begin(&mut self.timers.read) {
                 let Point { position, time, .. } = self.unverified_base.unwrap_or(open_segment.end);
                 tasks.push(Task::Read(BackupRequest::Read { position, time }));
             }
             let is_base_due = self.needs_base() || now >= self.next_periodic_base;
-            if is_base_due && !self.may_have_diverged && begin(&mut self.timers.base) {
+            if is_base_due && !self.may_have_diverged && try_begin(&mut self.timers.base) {
                 tasks.push(Task::TakeBase);
             }
         }
@@ -230,20 +233,22 @@ impl ArchiveWriter {
         // advance too. To spare the members' disks, an idle cluster gets one report, just before each empty segment.
         let restorable = self.verifier.restorable.filter(|end| Some(*end) >= self.report_floor);
         let position = restorable.map(|end| end.position);
-        let has_news = !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
-        let is_due = has_news || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
-        if is_due && begin(&mut self.timers.write) {
+        let has_progress_to_report =
+            !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
+        let is_due = has_progress_to_report
+            || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
+        if is_due && try_begin(&mut self.timers.write) {
             self.reported_position = position;
             self.report_floor = self.report_floor.max(restorable);
             let time = restorable.map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
         }
-        if let Some((segment, content)) = self.queue.front().filter(|_| begin(&mut self.timers.store)) {
+        if let Some((segment, content)) = self.queue.front().filter(|_| try_begin(&mut self.timers.store)) {
             tasks.push(Task::Store(Object::Segment(*segment), content.clone()));
         }
-        tasks.extend(self.expired(now).filter(|_| begin(&mut self.timers.delete)).map(Task::Delete));
-        if begin(&mut self.timers.verify) {
+        tasks.extend(self.expired(now).filter(|_| try_begin(&mut self.timers.delete)).map(Task::Delete));
+        if try_begin(&mut self.timers.verify) {
             match self.verifier.due(&self.catalog, now, self.options.verify_every) {
                 Some(object) => tasks.push(Task::Verify(object)),
                 None => self.timers.verify = now + self.options.retry_after,
@@ -257,7 +262,8 @@ impl ArchiveWriter {
     fn expired(&mut self, now: Time) -> Option<Object> {
         let keep_for = self.options.keep_for?;
         let end = self.open_segment?.end;
-        // A local clock that is far behind delays the pruning, but does not end it.
+        // The lower bound ensures that a local clock that is far behind delays pruning, but does not prevent it
+        // forever.
         let floor = *self.oldest_time.get_or_insert(self.catalog.bases.first()?.time);
         let local_time = self.started.1.shifted(end.shift.saturating_neg()).max(floor) + now.since(self.started.0);
         let time =
@@ -287,7 +293,7 @@ impl ArchiveWriter {
         open_segment.start = open_segment.end;
     }
 
-    /// Ends a task. `done` is `None` if it has failed.
+    /// Records the result of a task. `done` is `None` if the task has failed.
     pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
         let has_succeeded = done.is_some();
         let Done { reply, base, verdict, listed } = done.unwrap_or_default();
@@ -374,7 +380,8 @@ impl ArchiveWriter {
     fn on_verified(&mut self, now: Time, object: Object, verdict: Option<Verdict>) {
         self.timers.verify = if verdict.is_some() { now } else { now + self.options.retry_after };
         self.verifier.record(&self.catalog, object, verdict.map(|verdict| (now, verdict)));
-        // Only now has a base succeeded. Otherwise a target that damages every file would be flooded with bases.
+        // Reset the backoff only when a base has been read back intact. Otherwise a target that corrupts every file
+        // would be flooded with bases.
         if let (Object::Base(_), Some(Verdict::Intact)) = (object, verdict) {
             self.base_retry_delay = self.options.retry_after;
         }

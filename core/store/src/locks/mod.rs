@@ -44,15 +44,15 @@ mod tests {
 
     #[test]
     fn keys_of_locks_are_recognized_by_their_lease() {
-        let claim = |key: &'static str, lease: i64| {
-            let claim = lock_request_of(key.as_bytes(), LeaseId(lease.cast_unsigned()));
-            claim.map(|(name, permits)| (str::from_utf8(name).unwrap(), permits))
+        let parse = |key: &'static str, lease: i64| {
+            let lock_request = lock_request_of(key.as_bytes(), LeaseId(lease.cast_unsigned()));
+            lock_request.map(|(name, permits)| (str::from_utf8(name).unwrap(), permits))
         };
-        assert_eq!(claim("a/b/1f", 31), Some(("a/b", 1)));
-        assert_eq!(claim("a/1f-of-3", 31), Some(("a", 3)));
-        assert_eq!([claim("a/-1f", -31), claim("a/ffffffffffffffe1", -31), claim("a/31", 31)], [Some(("a", 1)); 3]);
-        assert_eq!(claim("/locks/a", 31), Some(("/locks/a", 1)));
-        assert_eq!(["a/1e", "1f", "a/1f-of-", "a/", ""].map(|key| claim(key, 31)), [None; 5]);
+        assert_eq!(parse("a/b/1f", 31), Some(("a/b", 1)));
+        assert_eq!(parse("a/1f-of-3", 31), Some(("a", 3)));
+        assert_eq!([parse("a/-1f", -31), parse("a/ffffffffffffffe1", -31), parse("a/31", 31)], [Some(("a", 1)); 3]);
+        assert_eq!(parse("/locks/a", 31), Some(("/locks/a", 1)));
+        assert_eq!(["a/1e", "1f", "a/1f-of-", "a/", ""].map(|key| parse(key, 31)), [None; 5]);
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub struct Queue<'a> {
     rows: &'a Rows,
 }
 
+/// A holder or a waiter.
 pub struct Participant<'a> {
     pub key: &'a [u8],
     /// The key's value. It is empty here if the stored value only holds `host`, `process` and `program`.
@@ -95,7 +96,9 @@ impl LockListing {
     }
 
     fn queue<'a>(&'a self, name: &'a [u8], rows: &'a Rows) -> Queue<'a> {
-        let permits_of = |it: &Participant<'_>| lock_request_of(it.key, it.lease).map_or(1, |(_, permits)| permits);
+        let permits_of = |participant: &Participant<'_>| {
+            lock_request_of(participant.key, participant.lease).map_or(1, |(_, permits)| permits)
+        };
         let first = Participant::of(rows.values().next().expect("a queue has a participant"));
         let permits = permits_of(&first);
         let kind = match permits {
@@ -103,15 +106,16 @@ impl LockListing {
             1 => "election",
             _ => "semaphore",
         };
-        // A participant of `a` also waits for the keys of `a/b`.
+        // A participant of `a` also waits for the keys of `a/b`. The byte `0` follows `/` in ASCII, so this range
+        // covers all names that begin with `NAME/`.
         let [start, end] = [b"/", b"0"].map(|byte| Bytes::from([name, byte].concat()));
         let nested = self.queues.range(start..end).take_while(|_| first.key != name);
         let mut nested_tokens: Vec<Revision> =
             nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
         nested_tokens.sort_unstable();
-        let is_holder = |(ahead, it): &(usize, Participant<'_>)| {
-            let ahead = ahead + nested_tokens.partition_point(|token| *token < it.token);
-            ahead < permits as usize && permits_of(it) == permits
+        let is_holder = |(ahead, participant): &(usize, Participant<'_>)| {
+            let ahead = ahead + nested_tokens.partition_point(|token| *token < participant.token);
+            ahead < permits as usize && permits_of(participant) == permits
         };
         let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(is_holder).count();
         Queue { name, kind, permits, holder_count, nested_count: nested_tokens.len(), rows }

@@ -2,21 +2,24 @@
 //! `Lock` and `Campaign` calls. So unlike a [`LockRequest`](super::LockRequest), it follows etcd in these points:
 //!
 //! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease.
-//! - If the contender's key already exists, the contender *adopts* it: it keeps the place, and writes its own value.
+//! - If the contender's key already exists, the contender *adopts* it: it keeps the key's position in the queue, and
+//!   writes its own value.
 //! - If the key is deleted after the contender has written it, the contender has lost, and does not queue again.
 //! - Once the contender has won, the lease's owner is responsible for the key.
 //!
 //! # Why a cleanup never deletes a winner's key
-//! A caller that times out calls again with the same lease, so several contenders share one key. The cleanup of one may
-//! be executed at any later time. Three rules make that safe:
+//! A caller that times out calls again with the same lease, so several contenders can share one key. The cleanup
+//! transaction of any of them may be executed at any later time. Three rules make that safe:
 //!
 //! 1. A contender wins only after a write of its own to the key, and then it never cleans up.
-//! 2. The key's creator deletes it only if it is unchanged. Then no other contender has written it, so none has won.
-//!    None wins later either: an adopter's write fails once the key is gone.
+//! 2. The key's creator deletes the key only if it is unchanged. In that case no other contender has written it, so
+//!    none has won. None can win later either, because an adopter's write fails once the key is gone.
 //! 3. An adopter cannot know whether an earlier contender has won. So it deletes the key only while an older key is
-//!    ahead, which the same transaction checks. No older key appears later, so this key has never been the first.
+//!    ahead in the queue, which the same transaction checks. Older keys cannot appear later, so this proves that the
+//!    key has never been first.
 //!
-//! In doubt the key stays, until a new contender adopts it or the lease ends.
+//! If none of the rules allows a deletion, the key stays until a new contender adopts it, or until the lease expires or
+//! is revoked.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Target,
@@ -31,7 +34,8 @@ use iosdb_core::{
     client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 
-/// The timeout for deleting the key. It outlasts an outage, because a key without a contender blocks the queue.
+/// The timeout for deleting the key. It is long enough to outlast an outage, because a key without a contender blocks
+/// the queue.
 const RELEASE_TIMEOUT: Nanos = Nanos::secs(600);
 
 /// The state of a contender. It changes only on the outcome of a request, and on [`RecipeInput::Release`].
@@ -44,7 +48,7 @@ pub enum ContenderState {
     Won(Fence),
     /// Its key was deleted before it won.
     Lost,
-    /// The last outcome was a refusal that is not retryable.
+    /// The last request was rejected, and a retry would not help.
     Failed,
     Released,
 }
@@ -80,7 +84,7 @@ impl Contender {
         }
         let is_rejected = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
         match (result, self.waiter.fence()) {
-            (Err(WaitError::LeaseEnded | WaitError::Fatal(_)), _) => ContenderState::Failed,
+            (Err(WaitError::LeaseNotFound | WaitError::Fatal(_)), _) => ContenderState::Failed,
             _ if is_rejected => ContenderState::Failed,
             (_, Some(fence)) if self.waiter.is_idle() => ContenderState::Won(fence.clone()),
             _ if self.waiter.may_have_entered() => ContenderState::Queued,
@@ -90,7 +94,9 @@ impl Contender {
 
     /// The transaction that deletes `key` if no contender can have won with it.
     fn cleanup(&self, key: &OwnKey) -> Transaction {
-        // An adopter's write may still be on its way. Once it is done, a later write means that a retry has taken over.
+        // If this adopter's write has not been confirmed, it may still be in flight, so only the key's identity is
+        // checked. Otherwise the key must be unchanged, because a later write means that another contender has adopted
+        // it.
         let is_own = if key.is_own_write { key.is_unchanged() } else { key.fence.compare() };
         let if_own = Transaction::default().when(is_own);
         let delete = Operation::delete(&key.fence.key);

@@ -24,7 +24,8 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-/// A quicker refresh is not slow, whatever the TTL. So short leases add nothing to an overload.
+/// A refresh that takes less than this never counts as slow, whatever the TTL. This keeps short leases from refreshing
+/// more often and thereby adding to an overload.
 const SLOW_REFRESH: Nanos = Nanos::secs(1);
 
 /// A lease that is refreshed until it is revoked.
@@ -100,8 +101,8 @@ impl LeaseKeeper {
     }
 
     fn next_refresh_at(&self, sent_at: Time) -> Time {
-        let short = Nanos(self.refresh_interval().0 / 4);
-        sent_at + if self.latency > short.max(SLOW_REFRESH) { short } else { self.refresh_interval() }
+        let short_interval = Nanos(self.refresh_interval().0 / 4);
+        sent_at + if self.latency > short_interval.max(SLOW_REFRESH) { short_interval } else { self.refresh_interval() }
     }
 
     /// Starts again with a new lease id, because the current lease does not exist or its id is already taken.
@@ -113,7 +114,7 @@ impl LeaseKeeper {
         self.requests.abandon();
     }
 
-    /// Ends the lease and, with it, its keys.
+    /// Starts to revoke the lease, which also deletes its keys.
     pub fn revoke(&mut self, now: Time) {
         if self.stage != LeaseStage::Grant {
             self.requests.abandon();
@@ -153,8 +154,8 @@ impl LeaseKeeper {
         request: OperationId,
         outcome: &Outcome,
     ) -> Result<(), String> {
-        let Some((sent_at, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
-        match (self.stage, answer) {
+        let Some((sent_at, reply)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
+        match (self.stage, reply) {
             (
                 LeaseStage::Revoke(_),
                 RecipeReply::Done(_, crate::OperationReply::Granted { .. }) | RecipeReply::Failed { .. },
@@ -181,7 +182,7 @@ impl LeaseKeeper {
             }
             (LeaseStage::Refresh, RecipeReply::Failed { .. }) => {}
             (_, RecipeReply::Rejected(error)) => return Err(error.to_string()),
-            (_, RecipeReply::Fatal(why)) => return Err(why),
+            (_, RecipeReply::Fatal(reason)) => return Err(reason),
             (_, RecipeReply::Done(..)) => return Err(unexpected_response()),
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! A *claim* is the state machine that acquires, holds and finally releases a lease, a lock, the leadership of an
-//! election, or a semaphore permit.
+//! A *lock request* is the state machine that acquires, holds and finally releases a lease, a lock, the leadership of
+//! an election, or a semaphore permit. The comments in this module say "the lock" for all four.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Report, Target,
@@ -10,53 +10,54 @@ use super::{
 use alloc::{string::String, vec::Vec};
 use iosdb_core::{LeaseId, Nanos, Time};
 
+/// What a [`LockRequest`] acquires, and its time limits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRequestOptions {
-    /// The lock, election or semaphore. With `None`, only a lease is claimed.
+    /// The lock, election or semaphore. With `None`, only a lease is acquired.
     pub target: Option<Target>,
-    /// The lease's time to live. If a client disappears, its claim ends after at most this time.
+    /// The lease's time to live. If a client disappears, its lock is released after at most this time.
     pub ttl: Nanos,
-    /// The deadline for acquiring the claim.
+    /// The deadline for acquiring the lock.
     pub acquire_deadline: Time,
 }
 
-/// A claim that is held.
+/// A lock that is held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holding {
     pub lease: LeaseId,
-    /// The key and the fencing token that prove the claim. `None` if only a lease is claimed.
+    /// The key and the fencing token that prove ownership of the lock. `None` if only a lease is held.
     pub fence: Option<Fence>,
-    /// The application must stop relying on the claim at this time, unless a refresh of the lease extends the claim.
+    /// The application must stop relying on the lock at this time, unless a refresh of the lease extends it.
     pub until: Time,
 }
 
-/// The reason why a claim has ended, whether or not it was ever held.
+/// The reason why a lock request has finished, whether or not the lock was ever held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
     Released,
-    /// The claim was held and then lost: either it was not refreshed in time, or its lease or key was deleted.
+    /// The lock was held and then lost: either its lease was not refreshed in time, or its lease or key was deleted.
     Lost,
-    /// The claim was not acquired before its deadline.
+    /// The lock was not acquired before the deadline.
     TimedOut,
-    /// The claim cannot be acquired.
+    /// The lock cannot be acquired.
     Failed(String),
 }
 
-/// A single-use claim: after [`Report::Ended`], create a new one.
+/// Acquires, holds and releases a lock once. After [`Report::Ended`], create a new request.
 ///
-/// A claim that loses its lease while it waits gets another lease, and rejoins the queue at the back.
+/// A request that loses its lease while it waits gets another lease, and rejoins the queue at the back.
 #[derive(Clone, Debug)]
 pub struct LockRequest {
     lease: LeaseKeeper,
     waiter: Option<Waiter>,
     acquire_deadline: Time,
-    /// The last report about the claim's state.
+    /// The last report about the state of this request.
     last_report: Option<Report>,
     is_finished: bool,
 }
 
 impl LockRequest {
-    /// `seed` must be random, because the lease's id is drawn from it.
+    /// `seed` must be random, because the lease's id is generated from it.
     ///
     /// # Panics
     /// If the number of permits is out of bounds.
@@ -72,7 +73,7 @@ impl LockRequest {
         }
     }
 
-    /// The most recently reported [`Holding`], if the claim is held.
+    /// The most recently reported [`Holding`], if the lock is held.
     fn holding(&self) -> Option<&Holding> {
         match &self.last_report {
             Some(Report::Held(holding) | Report::Unconfirmed(holding)) => Some(holding),
@@ -111,8 +112,8 @@ impl LockRequest {
                 }
                 match result {
                     Ok(()) => {}
-                    Err(WaitError::LeaseEnded) => self.lease.replace(),
-                    Err(WaitError::Fatal(why)) => self.end(context, End::Failed(why)),
+                    Err(WaitError::LeaseNotFound) => self.lease.replace(),
+                    Err(WaitError::Fatal(reason)) => self.end(context, End::Failed(reason)),
                 }
             }
             (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.on_deletions(watch, &payload),
@@ -161,8 +162,8 @@ impl LockRequest {
 impl Recipe for LockRequest {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let context = &mut StepContext { now, out };
-        // The application stops relying on the claim at `until`, so an answer that arrives after that time must not
-        // revive the claim.
+        // The application stops relying on the lock at `until`, so a response that arrives after that time must not
+        // make the lock count as held again.
         if self.holding().is_some_and(|holding| holding.until <= now) {
             self.end(context, End::Lost);
         }

@@ -13,13 +13,13 @@
 //! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
 //!
 //! # How long a lease is held
-//! The store ends a lease when its time to live (TTL) has passed since the last refresh, measured in log time. The
-//! client cannot see log time, so it uses its own monotonic clock. It counts from the moment when it *sent* the last
+//! The store expires a lease when its time to live (TTL) has passed since the last refresh, measured in log time. The
+//! client cannot see log time, so it uses its own monotonic clock. It counts from the time at which it *sent* the last
 //! acknowledged refresh, and regards the lease as held for 99 % of the TTL. The refresh was executed after it was sent,
-//! so the client stops relying on the lease before the store ends it, as long as the clock rates of client and members
-//! differ by less than 1 %. The application must stop its protected work at that deadline without waiting to be told.
-//! A paused process cannot notice that the deadline has passed, so only a write guarded by the [`Fence`] is safe in all
-//! cases.
+//! so the client stops relying on the lease before the store expires it, as long as the clock rates of client and
+//! members differ by less than 1 %. The application must stop its protected work at that deadline without waiting for a
+//! notification. A paused process cannot notice that the deadline has passed, so only a write guarded by the [`Fence`]
+//! is safe in all cases.
 
 mod lock_request;
 mod contender;
@@ -65,10 +65,10 @@ pub enum RecipeInput {
     WatchEnded { watch: WatchId },
     /// The time returned by [`Recipe::deadline`] has been reached.
     Wake,
-    /// Replace the value of a leader's key. If the claim is not held yet, the key gets this value once the claim is
+    /// Replace the value of a leader's key. If the leadership is not held yet, the key gets this value once it is
     /// acquired.
     Proclaim { value: Bytes },
-    /// End the recipe and clean up. Allowed at any time.
+    /// Stop the recipe and clean up. Allowed at any time.
     Release,
 }
 
@@ -103,21 +103,21 @@ pub enum RecipeOutput {
 /// An event for the application.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Report {
-    /// Other claims are ahead in the queue. `predecessor` is the key just ahead of this claim's key.
+    /// Other participants are ahead in the queue. `predecessor` is the key just ahead of this participant's key.
     Waiting { predecessor: Bytes },
-    /// The claim is held until the time in the `Holding`. Reported again after each refresh.
+    /// The lock or lease is held until the time in the `Holding`. Reported again after each refresh.
     Held(Holding),
-    /// The claim is still held, but a refresh has gone unanswered for a third of the time to live.
+    /// The lock or lease is still held, but a refresh has had no response for a third of the time to live.
     Unconfirmed(Holding),
     /// A request has failed and will be retried.
     Retrying { why: String },
-    /// The value in the claim's key was replaced, at this revision.
+    /// The value in this participant's key was replaced, at this revision.
     Proclaimed { revision: Revision },
-    /// The new value was refused, and the claim keeps the previous value.
+    /// The new value was rejected, and the key keeps its previous value.
     NotProclaimed { why: Rejection },
     /// The leader of an observed election, or `None` if there is none.
     Leader(Option<Leader>),
-    /// The claim is no longer held, or never was.
+    /// The lock or lease is no longer held, or never was.
     Ended(End),
 }
 

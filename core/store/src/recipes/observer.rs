@@ -19,13 +19,17 @@ use iosdb_core::{LeaseId, Nanos, Revision, Time};
 /// The holder of a lock or the leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leader {
+    /// The leader's key and its fencing token.
     pub fence: Fence,
+    /// The value of the leader's key, which the leader has set in its campaign or in a later proclamation.
     pub value: Bytes,
 }
 
 impl Leader {
-    /// The leader of the election `name`. `pair` is the election's oldest key with its value. A key without a lease
-    /// does not belong to a candidate, and causes an error.
+    /// Returns the leader of the election `name`. `pair` is the election's oldest key with its value.
+    ///
+    /// # Errors
+    /// Returns a message if the key has no lease, because such a key does not belong to a candidate.
     pub fn of(name: &[u8], pair: &Pair<'_>) -> Result<Self, String> {
         if pair.metadata.lease == LeaseId::NONE {
             return Err(name_in_use(name, pair.key));
@@ -86,9 +90,9 @@ impl Observer {
         context.out.push(RecipeOutput::Finished);
     }
 
-    /// Processes the answer to a read.
-    fn complete(&mut self, context: &mut StepContext, answer: RecipeReply<'_>) {
-        let failure = match answer {
+    /// Processes the reply to a read.
+    fn complete(&mut self, context: &mut StepContext, reply: RecipeReply<'_>) {
+        let failure = match reply {
             RecipeReply::Failed { .. } => return,
             RecipeReply::Done(revision, crate::OperationReply::Found(found)) => {
                 let name = &self.prefix[..self.prefix.len() - 1];
@@ -96,12 +100,12 @@ impl Observer {
                     |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
                 match found.first().map(leader).transpose() {
                     Ok(leader) => return self.report_and_watch(context, leader, revision.next()),
-                    Err(why) => why,
+                    Err(reason) => reason,
                 }
             }
             RecipeReply::Done(..) => unexpected_response(),
             RecipeReply::Rejected(error) => error.to_string(),
-            RecipeReply::Fatal(why) => why,
+            RecipeReply::Fatal(reason) => reason,
         };
         self.end(context, End::Failed(failure));
     }
@@ -129,8 +133,8 @@ impl Recipe for Observer {
         }
         match input {
             RecipeInput::Outcome { request, outcome } => {
-                if let Some((_, answer)) = self.requests.complete(context, request, &outcome) {
-                    self.complete(context, answer);
+                if let Some((_, reply)) = self.requests.complete(context, request, &outcome) {
+                    self.complete(context, reply);
                 }
             }
             RecipeInput::Events { watch, payload } if self.watcher.is_open(watch) && !payload.is_empty() => {
@@ -144,8 +148,8 @@ impl Recipe for Observer {
             let mut end = Vec::new();
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
             let order = Order { by: SortBy::Created, descending: false };
-            let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), Nanos::FOREVER);
+            let read_oldest = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
+            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[read_oldest])), Nanos::FOREVER);
         }
     }
 

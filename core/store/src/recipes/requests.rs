@@ -38,7 +38,8 @@ pub(super) struct Requests {
     last_id: OperationId,
     /// When the pending request was sent. `None` if no request is pending.
     pending_since: Option<Time>,
-    /// When the earlier requests were sent that have no outcome yet. Each is forgotten once a later one is answered.
+    /// The send times of earlier requests that have no outcome yet. Each is forgotten once a later request gets a
+    /// reply.
     superseded: BTreeMap<OperationId, Time>,
     /// Nothing is sent before this time.
     not_before: Time,
@@ -94,7 +95,7 @@ impl Requests {
         context.out.push(RecipeOutput::Submit { request: self.last_id, execution_mode, payload, deadline });
     }
 
-    /// Completes `request` if it is pending or superseded. Returns the time at which it was sent, and the answer.
+    /// Completes `request` if it is pending or superseded. Returns the time at which it was sent, and the reply.
     pub fn complete<'a>(
         &mut self,
         context: &mut StepContext,
@@ -103,16 +104,16 @@ impl Requests {
     ) -> Option<(Time, RecipeReply<'a>)> {
         let sent_at =
             self.pending_since.take_if(|_| request == self.last_id).or_else(|| self.superseded.remove(&request))?;
-        let answer = RecipeReply::of(outcome);
+        let reply = RecipeReply::of(outcome);
         self.timeout = context.now.since(sent_at).times(3).clamp(ATTEMPT_TIMEOUTS.0, ATTEMPT_TIMEOUTS.1);
         self.not_before = Time::ZERO;
-        if let RecipeReply::Failed { why, .. } = &answer {
+        if let RecipeReply::Failed { reason, .. } = &reply {
             self.not_before = sent_at + RETRY_DELAY;
-            context.report(Report::Retrying { why: why.clone() });
+            context.report(Report::Retrying { why: reason.clone() });
         } else {
             self.superseded.retain(|id, _| *id > request);
         }
-        Some((sent_at, answer))
+        Some((sent_at, reply))
     }
 }
 
@@ -161,12 +162,12 @@ pub(super) const LINEARIZABLE_READ: ExecutionMode = ExecutionMode::Read(ReadMode
 #[derive(Debug)]
 pub(super) enum RecipeReply<'a> {
     Done(Revision, crate::OperationReply<'a>),
-    /// The store refused the request, which changed nothing.
+    /// The store rejected the request, which changed nothing.
     Rejected(ExecutionError),
     /// The request can be retried. It has definitely not taken effect, unless `is_outcome_unknown` is set.
     Failed {
         is_outcome_unknown: bool,
-        why: String,
+        reason: String,
     },
     /// A retry would fail too.
     Fatal(String),
@@ -180,30 +181,36 @@ impl<'a> RecipeReply<'a> {
                     RecipeReply::Done(*revision, outcomes.remove(0))
                 }
                 Ok(Reply::Rejected(error)) => RecipeReply::Rejected(error),
-                // A brief reply omits the results. A retry will see the effects of this request, if it had any.
-                Ok(Reply::Summary(brief)) => {
-                    RecipeReply::Failed { is_outcome_unknown: brief != ReplySummary::Refused, why: brief.to_string() }
-                }
+                // A summary omits the results. A retry will see the effects of this request, if it had any.
+                Ok(Reply::Summary(summary)) => RecipeReply::Failed {
+                    is_outcome_unknown: summary != ReplySummary::Refused,
+                    reason: summary.to_string(),
+                },
                 _ => RecipeReply::Fatal(unexpected_response()),
             },
-            // The denied key is random, so a right to that key alone would not help.
+            // The denied key has a random suffix, so the message explains that a permission for that key alone would
+            // not help.
             Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(denial)) } if denial.reason().is_some() => {
                 RecipeReply::Fatal(alloc::format!(
                     "{denial}; a lock or election needs its rights on the whole prefix NAME/"
                 ))
             }
-            Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
-                RecipeReply::Fatal(why.to_string())
+            Outcome::NotDone { why: reason @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
+                RecipeReply::Fatal(reason.to_string())
             }
-            // Retry even after an answer from another cluster: in an outage, a misconfigured endpoint might be the only
-            // one that answers.
-            Outcome::NotDone { why } => RecipeReply::Failed { is_outcome_unknown: false, why: why.to_string() },
-            Outcome::Unknown { why } => RecipeReply::Failed { is_outcome_unknown: true, why: why.to_string() },
+            // Retry even after a response from another cluster: in an outage, a misconfigured endpoint might be the
+            // only one that responds.
+            Outcome::NotDone { why: reason } => {
+                RecipeReply::Failed { is_outcome_unknown: false, reason: reason.to_string() }
+            }
+            Outcome::Unknown { why: reason } => {
+                RecipeReply::Failed { is_outcome_unknown: true, reason: reason.to_string() }
+            }
         }
     }
 }
 
-/// The error for an answer that does not match its request.
+/// The error for a response that does not match its request.
 pub(super) fn unexpected_response() -> String {
     "unexpected answer: is this a cluster with a key-value store?".to_string()
 }

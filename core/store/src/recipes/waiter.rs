@@ -2,7 +2,7 @@
 //!
 //! Each participant attaches a key `NAME/<lease id in hexadecimal>` to its lease. The keys with the lowest create
 //! revisions hold the permits. A lock or an election has one permit. This is the layout of etcd's own locks and
-//! elections. A participant belongs to a *claim*, the state machine that acquires, holds and releases a permit.
+//! elections. A participant is part of a [`LockRequest`](super::LockRequest) or a [`Contender`](super::Contender).
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
 //! ahead of it. The participant fails if the oldest key of the queue has a different N, and otherwise waits until no
@@ -10,7 +10,7 @@
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
 //! exist, the participant cannot hold a permit. So a release wakes at most N waiters; the release of a lock wakes only
-//! the next waiter. A deletion does not prove that it is this participant's turn: the deleted key may belong to a
+//! the next waiter. A deletion does not prove that this participant now holds a permit: the deleted key may belong to a
 //! waiter that gave up, and this participant's key may have been deleted too. So after each deletion the queue is read
 //! again, linearizably. A participant that holds a permit watches only for the deletion of its own key.
 
@@ -40,14 +40,14 @@ pub const PERMITS_MAX: u32 = 1000;
 /// How many keys of the queue are read to find the oldest one, when participants disagree about the number of permits.
 const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
 
-/// The lock, election or semaphore that a claim takes part in.
+/// The lock, election or semaphore that a participant queues for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
     /// The participants' keys start with this name and a slash.
     pub name: Bytes,
-    /// The value of the claim's key. The winner of an election uses the value to announce itself.
+    /// The value of the participant's key. The winner of an election uses the value to announce itself.
     pub value: Bytes,
-    /// The number of claims that may be held at a time, from 1 to [`PERMITS_MAX`].
+    /// The number of participants that may hold a permit at a time, from 1 to [`PERMITS_MAX`].
     pub permits: u32,
 }
 
@@ -91,13 +91,15 @@ pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
 /// Proof of a position in the queue. It is valid while the participant's key exists and has not been recreated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
+    /// The participant's key, which begins with the name of the lock, election or semaphore and a slash.
     pub key: Bytes,
-    /// The create revision of the key. Each later holder of a lock has a higher one.
+    /// The fencing token, which is the create revision of the key. Each later holder of a lock has a higher token.
     pub token: Revision,
 }
 
 impl Fence {
-    /// The condition for a transaction that must not take effect once the lock is lost.
+    /// The condition for a transaction that must not take effect once the lock is lost. It is true while the key exists
+    /// with this create revision.
     pub fn compare(&self) -> Compare<'_> {
         Compare { keys: Keys::One(&self.key), relation: Relation::Equal, target: crate::Target::Created(self.token) }
     }
@@ -106,8 +108,8 @@ impl Fence {
 /// The reason why a participant cannot wait any longer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum WaitError {
-    /// The lease has ended. The claim can retry with a new lease.
-    LeaseEnded,
+    /// The lease has expired or was revoked. The caller can retry with a new lease.
+    LeaseNotFound,
     Fatal(String),
 }
 
@@ -146,7 +148,7 @@ pub(super) struct OwnKey {
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
-    /// A new value that was refused, and the reason. Both are kept while an earlier attempt to write that value may
+    /// A new value that was rejected, and the reason. Both are kept while an earlier attempt to write that value may
     /// still take effect.
     rejected_write: Option<(Bytes, Rejection)>,
 }
@@ -167,7 +169,7 @@ impl OwnKey {
         }
     }
 
-    /// The condition that nobody has written or deleted the key since.
+    /// The condition that nobody has written or deleted the key since the revision `modified`.
     pub fn is_unchanged(&self) -> Compare<'_> {
         Compare { target: crate::Target::Modified(self.modified), ..self.fence.compare() }
     }
@@ -271,7 +273,7 @@ impl Waiter {
         self.watcher.close(context);
     }
 
-    /// Updates the claim's lease. If the lease changes, the key that was attached to the old lease is gone.
+    /// Updates the participant's lease. If the lease changes, the key that was attached to the old lease is gone.
     pub fn set_lease(&mut self, context: &mut StepContext, lease: Option<LeaseId>) {
         if lease != self.lease {
             self.leave(context);
@@ -328,13 +330,13 @@ impl Waiter {
         request: OperationId,
         outcome: &Outcome,
     ) -> Result<(), WaitError> {
-        let Some((_, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
+        let Some((_, reply)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         let (kind, value) = self.pending.clone();
         if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(rejection) }) = (kind, outcome) {
             self.keep_previous_value(context, value, rejection.clone());
             return Ok(());
         }
-        let (revision, outcomes) = match answer {
+        let (revision, outcomes) = match reply {
             RecipeReply::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
             RecipeReply::Done(revision, outcome) => (revision, vec![outcome]),
             RecipeReply::Failed { is_outcome_unknown, .. } => {
@@ -342,9 +344,9 @@ impl Waiter {
                 self.may_have_entered |= is_outcome_unknown && kind == RequestKind::Enter;
                 return Ok(());
             }
-            RecipeReply::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
+            RecipeReply::Rejected(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseNotFound),
             RecipeReply::Rejected(error) => return Err(WaitError::Fatal(error.to_string())),
-            RecipeReply::Fatal(why) => return Err(WaitError::Fatal(why)),
+            RecipeReply::Fatal(reason) => return Err(WaitError::Fatal(reason)),
         };
         self.may_have_entered = true;
         match (kind, &outcomes[..], &mut self.own_key) {
@@ -365,12 +367,12 @@ impl Waiter {
                 own_key.has_unknown_write = false;
                 own_key.is_own_write = true;
                 context.report(match own_key.rejected_write.take() {
-                    Some((_, why)) => Report::NotProclaimed { why },
+                    Some((_, reason)) => Report::NotProclaimed { why: reason },
                     None => Report::Proclaimed { revision },
                 });
             }
             // The transaction's condition was false. Either an earlier attempt has taken effect, or the key no longer
-            // belongs to this claim.
+            // belongs to this participant.
             (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
             _ => return Err(WaitError::Fatal(unexpected_response())),
         }
@@ -390,34 +392,36 @@ impl Waiter {
         own_key.modified = found.modified;
         own_key.has_unknown_write = false;
         own_key.is_own_write = false;
-        let (wanted, rejection) = match own_key.rejected_write.take() {
+        let (wanted_value, rejection) = match own_key.rejected_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
-            Some((refused, why)) => {
+            Some((rejected_value, reason)) => {
                 self.target.value = own_key.value.clone();
-                (refused, Some(why))
+                (rejected_value, Some(reason))
             }
             None => (value.clone(), None),
         };
-        if own_key.value == wanted {
+        if own_key.value == wanted_value {
             context.report(Report::Proclaimed { revision: own_key.modified });
-        } else if let Some(why) = rejection {
-            context.report(Report::NotProclaimed { why });
+        } else if let Some(reason) = rejection {
+            context.report(Report::NotProclaimed { why: reason });
         }
     }
 
-    /// Keeps the previous value, because the new one was refused.
+    /// Keeps the previous value, because the new one was rejected.
     ///
     /// An earlier attempt to write the new value may still be in flight. Each attempt requires that the key's modify
     /// revision is unchanged. So rewriting the previous value ensures that the earlier attempt can no longer succeed.
-    fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Rejection) {
+    fn keep_previous_value(&mut self, context: &mut StepContext, rejected_value: Bytes, rejection: Rejection) {
         let own_key = self.own_key.as_mut().expect("only the holder of a key replaces its value");
         // The application may have proclaimed yet another value in the meantime.
-        let is_latest_value = self.target.value == refused;
+        let is_latest_value = self.target.value == rejected_value;
         match own_key.rejected_write.take() {
-            // The rewrite of the previous value was refused too.
-            Some((_, why)) => context.report(Report::NotProclaimed { why }),
-            None if is_latest_value && own_key.has_unknown_write => own_key.rejected_write = Some((refused, why)),
-            None => context.report(Report::NotProclaimed { why }),
+            // The rewrite of the previous value was rejected too.
+            Some((_, rejection)) => context.report(Report::NotProclaimed { why: rejection }),
+            None if is_latest_value && own_key.has_unknown_write => {
+                own_key.rejected_write = Some((rejected_value, rejection))
+            }
+            None => context.report(Report::NotProclaimed { why: rejection }),
         }
         if is_latest_value {
             self.target.value = own_key.value.clone();

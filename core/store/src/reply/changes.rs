@@ -33,11 +33,11 @@ impl<'a> Codec<'a> for Event<'a> {
         push_bytes(out, &previous);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let revision = Revision(from.u64()?);
-        let pair = Pair::decode(from)?;
-        let deleted = from.flag()?;
-        let previous = List::<Pair<'a>>::new(from.bytes()?);
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let revision = Revision(input.u64()?);
+        let pair = Pair::decode(input)?;
+        let deleted = input.flag()?;
+        let previous = List::<Pair<'a>>::new(input.bytes()?);
         let previous = if previous.is_empty() { None } else { Some(previous.into_iter().next()??) };
         Some(Self { revision, pair, deleted, previous })
     }
@@ -57,6 +57,7 @@ pub struct TimestampedEvent<'a> {
     pub is_compacted: bool,
 }
 
+/// One page of the history, in reply to a [`ChangeQuery`](crate::ChangeQuery).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangePage<'a> {
     pub changes: List<'a, TimestampedEvent<'a>>,
@@ -78,10 +79,16 @@ impl<'a> Codec<'a> for TimestampedEvent<'a> {
         out.push(u8::from(self.is_compacted));
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let event = Event::decode(from)?;
-        let timestamp = ChangeTimestamp::decode(from)?;
-        Some(Self { event, timestamp, value_len: from.u32()?, previous_len: from.u32()?, is_compacted: from.flag()? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let event = Event::decode(input)?;
+        let timestamp = ChangeTimestamp::decode(input)?;
+        Some(Self {
+            event,
+            timestamp,
+            value_len: input.u32()?,
+            previous_len: input.u32()?,
+            is_compacted: input.flag()?,
+        })
     }
 }
 
@@ -91,12 +98,12 @@ impl<'a> Codec<'a> for ChangePage<'a> {
         push_words(out, [self.cursor.unwrap_or(0), self.oldest.0, self.now.0]);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
         Some(Self {
-            changes: Some(List::new(from.bytes()?)).filter(|changes| changes.is_valid())?,
-            cursor: Some(from.u64()?).filter(|cursor| *cursor > 0),
-            oldest: Revision(from.u64()?),
-            now: UnixTime(from.u64()?),
+            changes: Some(List::new(input.bytes()?)).filter(|changes| changes.is_valid())?,
+            cursor: Some(input.u64()?).filter(|cursor| *cursor > 0),
+            oldest: Revision(input.u64()?),
+            now: UnixTime(input.u64()?),
         })
     }
 }

@@ -20,7 +20,7 @@ pub struct LeasePage<'a> {
 pub struct LeaseRow<'a> {
     pub lease: LeaseId,
     pub ttl: Nanos,
-    /// The time until the lease ends. A stale read or a quorum read may count from the last batch.
+    /// The time until the lease expires. A stale read or a quorum read may count from the time of the last batch.
     pub left: Nanos,
     /// How many keys the lease has. The count is 0 in a list of locks, because the reader of that list might not be
     /// allowed to read the lease's other keys.
@@ -39,8 +39,8 @@ impl<'a> Codec<'a> for LeasePage<'a> {
         self.next.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { rows: List::new(from.bytes()?), next: Codec::decode(from)? }).filter(|it| it.rows.is_valid())
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { rows: List::new(input.bytes()?), next: Codec::decode(input)? }).filter(|page| page.rows.is_valid())
     }
 }
 
@@ -51,12 +51,12 @@ impl<'a> Codec<'a> for LeaseRow<'a> {
         self.pair.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let lease = LeaseId::decode(from)?;
-        let ttl = Nanos::decode(from)?;
-        let left = Nanos::decode(from)?;
-        let key_count = from.u64()?;
-        let written = UnixTime(from.u64()?);
-        Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(from)?, pair: Codec::decode(from)? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let lease = LeaseId::decode(input)?;
+        let ttl = Nanos::decode(input)?;
+        let left = Nanos::decode(input)?;
+        let key_count = input.u64()?;
+        let written = UnixTime(input.u64()?);
+        Some(Self { lease, ttl, left, key_count, written, granted: Codec::decode(input)?, pair: Codec::decode(input)? })
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! reply    00  outcome*                                        one for each operation, in request order
-//!          01  error                                           the request was refused and changed nothing
-//!          02  done u8  succeeded u8                           brief form of either of the above
+//!          01  error                                           the request was rejected and changed nothing
+//!          02  done u8  succeeded u8                           summary of either of the above
 //! outcome  01  count u64  entry*  more u8  next                range
-//!          02  entry*                                          put; the previous entry, if it was asked for
-//!          03  count u64  entry*  more u8  next                delete; the deleted entries, if they were asked for
+//!          02  entry*                                          put; the previous entry, if it was requested
+//!          03  count u64  entry*  more u8  next                delete; the deleted entries, if they were requested
 //!          04  number i64                                      increment; the new value
 //!          05  key                                             sequential put; the key
 //!          06  succeeded u8  outcome*                          transaction; the outcomes of the branch
@@ -55,9 +55,9 @@ pub struct Metadata {
     pub created: Revision,
     /// The revision of the key's last write.
     pub modified: Revision,
-    /// Number of writes of the key, counting the one that created it.
+    /// The number of writes of the key, including the one that created it.
     pub version: u64,
-    /// The key's lease, or [`LeaseId::NONE`]. The key is deleted when the lease ends.
+    /// The key's lease, or [`LeaseId::NONE`]. The key is deleted when the lease expires or is revoked.
     pub lease: LeaseId,
 }
 
@@ -65,7 +65,7 @@ pub struct Metadata {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pair<'a> {
     pub key: &'a [u8],
-    /// Empty if only keys were asked for.
+    /// Empty if only keys were requested.
     pub value: &'a [u8],
     pub metadata: Metadata,
 }
@@ -87,8 +87,8 @@ impl<'a> Codec<'a> for Pair<'a> {
         self.metadata.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Pair { key: from.bytes()?, value: from.bytes()?, metadata: Metadata::decode(from)? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Pair { key: input.bytes()?, value: input.bytes()?, metadata: Metadata::decode(input)? })
     }
 }
 
@@ -97,10 +97,10 @@ impl Codec<'_> for Metadata {
         push_words(out, [self.created.0, self.modified.0, self.version, self.lease.0]);
     }
 
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        let created = Revision(from.u64()?);
-        let modified = Revision(from.u64()?);
-        Some(Metadata { created, modified, version: from.u64()?, lease: LeaseId(from.u64()?) })
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
+        let created = Revision(input.u64()?);
+        let modified = Revision(input.u64()?);
+        Some(Metadata { created, modified, version: input.u64()?, lease: LeaseId(input.u64()?) })
     }
 }
 
@@ -135,11 +135,13 @@ pub enum OperationReply<'a> {
     Lease {
         lease: LeaseId,
         ttl: Nanos,
-        /// The time left until the lease ends. A stale read or a quorum read may count from the last batch.
+        /// The time left until the lease expires. A stale read or a quorum read may count from the time of the last
+        /// batch.
         left: Nanos,
         keys: List<'a, &'a [u8]>,
-        /// The range with the keys that did not fit. The index of a lease's keys has no history, so the client reads
-        /// this range at the revision of the reply, and keeps the keys that have the lease.
+        /// The key range that contains the keys that did not fit into the reply. The index of a lease's keys has no
+        /// history, so to get a consistent list, the client reads this range at the revision of the reply, and keeps
+        /// the keys that are attached to the lease.
         rest: Option<Keys<'a>>,
     },
     Leases {
@@ -161,7 +163,7 @@ pub enum OperationReply<'a> {
 /// Keys that were found or deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Found<'a> {
-    /// The number of keys that were found or deleted. It is set even if no pairs were asked for.
+    /// The number of keys that were found or deleted. It is set even if no pairs were requested.
     pub count: u64,
     pub pairs: List<'a, Pair<'a>>,
     /// Whether more keys remain, because the range's limit or the reply's size limit was reached.
@@ -181,16 +183,17 @@ impl<'a> Found<'a> {
 pub enum Reply<'a> {
     /// One outcome for each operation.
     Outcomes(Vec<OperationReply<'a>>),
-    /// The whole request was refused, and changed nothing.
+    /// The whole request was rejected, and changed nothing.
     Rejected(ExecutionError),
     /// The reply to a retry, if the original reply was too long for the session to cache.
     Summary(ReplySummary),
 }
 
-/// The brief form of a reply that was too long to cache.
+/// What remains of a reply that was too long for the session to cache. A retry of the request receives this summary
+/// instead of the original reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplySummary {
-    /// The request was refused and changed nothing. The reason is lost.
+    /// The request was rejected and changed nothing. The reason is lost.
     Refused,
     /// The request was executed, at the revision that comes with this reply. Its results are lost, except for
     /// `succeeded`.
@@ -200,7 +203,7 @@ pub enum ReplySummary {
     },
 }
 
-/// The reason why a request was refused when it was executed.
+/// The reason why the store rejected a request when it executed it. A rejected request changes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExecutionError {
     /// The bytes are not a valid request, although the proposing node accepted them.
@@ -209,13 +212,13 @@ pub enum ExecutionError {
     /// The request writes this key twice.
     #[error("the request writes \"{}\" twice", .0.escape_ascii())]
     DuplicateKey(Box<[u8]>),
-    /// The put asks to keep the value or lease of a key that does not exist.
+    /// The put would keep the current value or lease of this key, but the key does not exist.
     #[error("\"{}\" does not exist", .0.escape_ascii())]
     KeyNotFound(Box<[u8]>),
     /// The value of this key is not a 64-bit decimal integer.
     #[error("the value of \"{}\" is not a 64-bit integer", .0.escape_ascii())]
     NotANumber(Box<[u8]>),
-    /// The result of the increment overflows 64 bits.
+    /// The increment of this key would overflow a signed 64-bit integer.
     #[error("the sum for \"{}\" overflows 64 bits", .0.escape_ascii())]
     Overflow(Box<[u8]>),
     /// The lease does not exist, or has expired.
@@ -236,7 +239,7 @@ pub enum ExecutionError {
          sorted by key"
     )]
     TooLarge,
-    /// The request would exceed the quota of this prefix. The number is the quota in bytes.
+    /// The request would exceed the quota of a prefix. Contains the prefix, and its quota in bytes.
     #[error(
         "the keys below \"{prefix}\" would exceed their quota of {1} bytes; see `ios quota --help`",
         prefix = .0.escape_ascii()
@@ -252,8 +255,8 @@ pub enum ExecutionError {
     /// The request would take the state far above the cluster's quota. Contains that quota in bytes.
     #[error("the store is full: it would hold more than {0} bytes; `ios doctor` says what to do")]
     Full(u64),
-    /// The cluster's clocks were set, so the requested time is ambiguous. Contains the lowest and the highest revision
-    /// that it may mean.
+    /// The cluster's clocks were stepped, so the requested time is ambiguous. Contains the lowest and the highest
+    /// revision that it may refer to.
     #[error(fmt = doubtful_time)]
     DoubtfulTime([Revision; 2]),
 }
@@ -307,10 +310,10 @@ impl Codec<'_> for ExecutionError {
         push_words(out, [number]);
     }
 
-    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        let tag = from.u8()?;
-        let key = Box::from(from.bytes()?);
-        let number = from.u64()?;
+    fn decode(input: &mut Cursor<'_>) -> Option<Self> {
+        let tag = input.u8()?;
+        let key = Box::from(input.bytes()?);
+        let number = input.u64()?;
         Some(match tag {
             0 => ExecutionError::Malformed,
             1 => ExecutionError::DuplicateKey(key),
@@ -377,14 +380,14 @@ impl<'a> Reply<'a> {
 
     /// Decodes a reply. Keys and values are slices of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeReplyError> {
-        let mut from = Cursor::new(bytes);
-        let reply = match from.u8() {
-            Some(OUTCOMES) => decode_outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
-            Some(REJECTED) => ExecutionError::decode(&mut from).map(Reply::Rejected),
-            Some(SUMMARY) => decode_summary(&mut from).map(Reply::Summary),
+        let mut cursor = Cursor::new(bytes);
+        let reply = match cursor.u8() {
+            Some(OUTCOMES) => decode_outcomes(&mut cursor, super::request::DEPTH_MAX).map(Reply::Outcomes),
+            Some(REJECTED) => ExecutionError::decode(&mut cursor).map(Reply::Rejected),
+            Some(SUMMARY) => decode_summary(&mut cursor).map(Reply::Summary),
             _ => None,
         };
-        reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
+        reply.filter(|_| cursor.is_empty()).ok_or(DecodeReplyError)
     }
 
     /// Decodes the reply to a read with one operation.
@@ -398,7 +401,7 @@ impl<'a> Reply<'a> {
 }
 
 impl AuthReply {
-    /// Decodes the store's reply. Returns `None` if it does not answer an
+    /// Decodes the store's reply. Returns `None` if it is not the reply to an
     /// [`AuthRequest`](crate::auth::AuthRequest).
     pub fn from_reply(reply: &[u8]) -> Option<Result<Self, AuthError>> {
         let Ok(Reply::Outcomes(mut outcomes)) = Reply::decode(reply) else { return None };
@@ -410,16 +413,16 @@ impl AuthReply {
     }
 }
 
-fn decode_summary(from: &mut Cursor<'_>) -> Option<ReplySummary> {
-    match (from.flag()?, from.flag()?) {
+fn decode_summary(input: &mut Cursor<'_>) -> Option<ReplySummary> {
+    match (input.flag()?, input.flag()?) {
         (true, succeeded) => Some(ReplySummary::Done { succeeded }),
         (false, false) => Some(ReplySummary::Refused),
         (false, true) => None,
     }
 }
 
-/// Appends the brief form of a reply.
-pub(super) fn write_reply_summary(reply: &[u8], brief: &mut Vec<u8>) {
+/// Appends the [`ReplySummary`] of a reply to `summary`.
+pub(super) fn write_reply_summary(reply: &[u8], summary: &mut Vec<u8>) {
     let (done, succeeded) = match Reply::decode(reply).expect("the store encoded this reply") {
         Reply::Outcomes(outcomes) => {
             (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { succeeded: false, .. })))
@@ -427,56 +430,56 @@ pub(super) fn write_reply_summary(reply: &[u8], brief: &mut Vec<u8>) {
         Reply::Rejected(_) | Reply::Summary(ReplySummary::Refused) => (false, false),
         Reply::Summary(ReplySummary::Done { succeeded }) => (true, succeeded),
     };
-    brief.extend_from_slice(&[SUMMARY, u8::from(done), u8::from(succeeded)]);
+    summary.extend_from_slice(&[SUMMARY, u8::from(done), u8::from(succeeded)]);
 }
 
 /// Decodes outcomes up to the end of the bytes. Branches may be nested `depth_left` more levels deep.
-fn decode_outcomes<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Vec<OperationReply<'a>>> {
+fn decode_outcomes<'a>(input: &mut Cursor<'a>, depth_left: usize) -> Option<Vec<OperationReply<'a>>> {
     let mut outcomes = Vec::new();
-    while !from.is_empty() {
-        outcomes.push(decode_outcome(from, depth_left)?);
+    while !input.is_empty() {
+        outcomes.push(decode_outcome(input, depth_left)?);
     }
     Some(outcomes)
 }
 
-fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<OperationReply<'a>> {
-    Some(match from.u8()? {
-        FOUND => OperationReply::Found(decode_found(from)?),
-        WRITTEN => OperationReply::Written { previous: decode_list(from)?.items().next() },
-        DELETED => OperationReply::Deleted(decode_found(from)?),
-        NUMBER => OperationReply::Number(from.u64()?.cast_signed()),
-        CREATED_KEY => OperationReply::CreatedKey(from.bytes()?),
+fn decode_outcome<'a>(input: &mut Cursor<'a>, depth_left: usize) -> Option<OperationReply<'a>> {
+    Some(match input.u8()? {
+        FOUND => OperationReply::Found(decode_found(input)?),
+        WRITTEN => OperationReply::Written { previous: decode_list(input)?.items().next() },
+        DELETED => OperationReply::Deleted(decode_found(input)?),
+        NUMBER => OperationReply::Number(input.u64()?.cast_signed()),
+        CREATED_KEY => OperationReply::CreatedKey(input.bytes()?),
         BRANCH => OperationReply::Branch {
-            succeeded: from.flag()?,
-            outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth_left.checked_sub(1)?)?,
+            succeeded: input.flag()?,
+            outcomes: decode_outcomes(&mut Cursor::new(input.bytes()?), depth_left.checked_sub(1)?)?,
         },
-        GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Nanos(from.u64()?) },
-        UNDO_PLAN => OperationReply::UndoPlan(PlanPage::decode(from)?),
-        LEASE_PAGE => OperationReply::LeasePage(LeasePage::decode(from)?),
-        REFRESHED => OperationReply::Refreshed(decode_list(from)?),
+        GRANTED => OperationReply::Granted { lease: LeaseId(input.u64()?), ttl: Nanos(input.u64()?) },
+        UNDO_PLAN => OperationReply::UndoPlan(PlanPage::decode(input)?),
+        LEASE_PAGE => OperationReply::LeasePage(LeasePage::decode(input)?),
+        REFRESHED => OperationReply::Refreshed(decode_list(input)?),
         LEASE => OperationReply::Lease {
-            lease: LeaseId(from.u64()?),
-            ttl: Nanos(from.u64()?),
-            left: Nanos(from.u64()?),
-            keys: decode_list(from)?,
-            rest: Codec::decode(from)?,
+            lease: LeaseId(input.u64()?),
+            ttl: Nanos(input.u64()?),
+            left: Nanos(input.u64()?),
+            keys: decode_list(input)?,
+            rest: Codec::decode(input)?,
         },
-        LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
-        CHANGES => OperationReply::Changes(ChangePage::decode(from)?),
-        SIZES => OperationReply::Sizes(Codec::decode(from)?),
-        STREAM => OperationReply::Stream(Page::decode(from)?),
+        LEASES => OperationReply::Leases { more: input.flag()?, leases: decode_list(input)? },
+        CHANGES => OperationReply::Changes(ChangePage::decode(input)?),
+        SIZES => OperationReply::Sizes(Codec::decode(input)?),
+        STREAM => OperationReply::Stream(Page::decode(input)?),
         DONE => OperationReply::Done,
-        AUTH => OperationReply::Auth(AuthReply::decode(from)?),
+        AUTH => OperationReply::Auth(AuthReply::decode(input)?),
         _ => return None,
     })
 }
 
-fn decode_found<'a>(from: &mut Cursor<'a>) -> Option<Found<'a>> {
-    Some(Found { count: from.u64()?, pairs: decode_list(from)?, more: from.flag()?, next: from.bytes()? })
+fn decode_found<'a>(input: &mut Cursor<'a>) -> Option<Found<'a>> {
+    Some(Found { count: input.u64()?, pairs: decode_list(input)?, more: input.flag()?, next: input.bytes()? })
 }
 
-fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
-    Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
+fn decode_list<'a, T: Codec<'a>>(input: &mut Cursor<'a>) -> Option<List<'a, T>> {
+    Some(List::new(input.bytes()?)).filter(|list| list.is_valid())
 }
 
 /// Maximum total bytes of the continuation keys ([`Found::next`]) in one reply. Enough for two keys of the maximum
@@ -538,7 +541,7 @@ impl<'a> Writer<'a> {
         core::mem::take(&mut self.may_count_by_index)
     }
 
-    /// Discards the reply so far, and writes the reason for a refusal instead.
+    /// Discards the reply so far, and writes the reason for a rejection instead.
     pub fn reject(self, error: &ExecutionError) {
         self.out.truncate(self.start);
         self.out.push(REJECTED);
@@ -560,7 +563,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Fails if the request has done more work than it may.
+    /// Fails if the request has exceeded its work limit.
     pub fn check_work(&self) -> Result<(), ExecutionError> {
         if self.meter.reading() > self.work_max { Err(ExecutionError::TooLarge) } else { Ok(()) }
     }
@@ -583,6 +586,7 @@ impl<'a> Writer<'a> {
         self.deletion_bytes_left = usize::MAX;
     }
 
+    /// Writes the outcome of a put. Without a previous entry, the list of entries is empty: four zero length bytes.
     pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
         let Some(pair) = previous else {
             self.out.extend_from_slice(&[WRITTEN, 0, 0, 0, 0]);
@@ -651,7 +655,7 @@ impl<'a> Writer<'a> {
         self.length_prefixed(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
     }
 
-    /// Returns whether all keys fit.
+    /// Writes the outcome of a lease query, with as many keys as fit. Returns whether all keys fit.
     pub fn lease<'k>(
         &mut self,
         [lease, ttl, left]: [u64; 3],
@@ -682,7 +686,8 @@ impl<'a> Writer<'a> {
         self.out[more_offset] = u8::from(leases.next().is_some());
     }
 
-    /// Starts the outcome of a deletion if `deleted` is set, and of a range otherwise.
+    /// Starts the outcome of a deletion if `deleted` is set, and of a range otherwise. The outcome begins with a
+    /// placeholder of 12 bytes, for the key count (u64) and the length of the list (u32).
     pub fn pairs(&mut self, deleted: bool) -> PairsWriter<'_, 'a> {
         self.out.push(if deleted { DELETED } else { FOUND });
         let start = self.out.len();

@@ -64,7 +64,7 @@ impl Action {
         ["restore", "delete", "conflict", "leased", "lease-ended", "lock", "too-large"][self as usize]
     }
 
-    /// Why the key is left alone.
+    /// The reason why the key is left alone, or `None` if the undo changes the key.
     pub fn obstacle(self) -> Option<&'static str> {
         Some(match self {
             Action::Restore | Action::Delete => return None,
@@ -83,8 +83,9 @@ impl<'a> Codec<'a> for PlanPage<'a> {
         self.next.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { steps: List::new(from.bytes()?), next: Codec::decode(from)? }).filter(|it| it.steps.is_valid())
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { steps: List::new(input.bytes()?), next: Codec::decode(input)? })
+            .filter(|page| page.steps.is_valid())
     }
 }
 
@@ -94,8 +95,8 @@ impl<'a> Codec<'a> for Content<'a> {
         self.lease.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { value: from.bytes()?, lease: LeaseId::decode(from)? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { value: input.bytes()?, lease: LeaseId::decode(input)? })
     }
 }
 
@@ -108,11 +109,11 @@ impl<'a> Codec<'a> for Step<'a> {
         push_words(out, [self.changed.0]);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let key = from.bytes()?;
-        let action = *Action::ALL.get(usize::from(from.u8()?))?;
-        let wanted = Codec::decode(from)?;
-        let replaced = Codec::decode(from)?;
-        Some(Self { key, action, wanted, replaced, changed: Revision(from.u64()?) })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let key = input.bytes()?;
+        let action = *Action::ALL.get(usize::from(input.u8()?))?;
+        let wanted = Codec::decode(input)?;
+        let replaced = Codec::decode(input)?;
+        Some(Self { key, action, wanted, replaced, changed: Revision(input.u64()?) })
     }
 }

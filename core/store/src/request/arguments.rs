@@ -4,9 +4,10 @@ use crate::codec::{Codec, Cursor, push_bytes, push_words};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, service::KeyRange};
 
-/// A key, or an interval of keys.
+/// A single key, or an interval of keys. Keys are ordered by their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys<'a> {
+    /// Exactly this key.
     One(&'a [u8]),
     /// The half-open interval from the first key (inclusive) to the second (exclusive).
     Between(&'a [u8], &'a [u8]),
@@ -15,9 +16,11 @@ pub enum Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
+    /// All keys.
     pub const ALL: Keys<'static> = Keys::From(b"");
 
-    /// The keys under `prefix`, starting at `from`. The computed upper bound is stored in the buffer `end`.
+    /// The keys that begin with `prefix` and are not below `from`. Pass an empty `from` to select all keys with the
+    /// prefix. The computed upper bound is stored in the buffer `end`, whose previous content is overwritten.
     pub fn with_prefix(prefix: &'a [u8], from: &'a [u8], end: &'a mut Vec<u8>) -> Self {
         end.clear();
         end.extend_from_slice(prefix);
@@ -46,9 +49,10 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Whether `key` is this key, or lies in this interval.
     pub fn contains(&self, key: &[u8]) -> bool {
         match *self {
-            Keys::One(one) => one == key,
+            Keys::One(single_key) => single_key == key,
             Keys::Between(first, end) => first <= key && key < end,
             Keys::From(first) => first <= key,
         }
@@ -112,11 +116,11 @@ impl<'a> Codec<'a> for Keys<'a> {
     }
 
     #[inline]
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(match from.u8()? {
-            0 => Keys::One(from.bytes()?),
-            1 => Keys::Between(from.bytes()?, from.bytes()?),
-            2 => Keys::From(from.bytes()?),
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(match input.u8()? {
+            0 => Keys::One(input.bytes()?),
+            1 => Keys::Between(input.bytes()?, input.bytes()?),
+            2 => Keys::From(input.bytes()?),
             _ => return None,
         })
     }
@@ -125,8 +129,10 @@ impl<'a> Codec<'a> for Keys<'a> {
 /// The parts of each entry that a range returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Part {
+    /// Keys, values and metadata.
     #[default]
     Entries,
+    /// Keys and metadata, without values.
     Keys,
     /// Only the number of keys.
     Count,
@@ -139,6 +145,7 @@ pub struct Order {
     pub descending: bool,
 }
 
+/// The field by which a range's result is sorted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SortBy {
     #[default]
@@ -172,7 +179,7 @@ pub struct Range<'a> {
 const ANY_REVISION: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
 
 impl<'a> Range<'a> {
-    /// A value of `at` that stands for any negative revision in an etcd request. Such a read is refused as compacted.
+    /// A value of `at` that stands for any negative revision in an etcd request. Such a read is rejected as compacted.
     pub const NEGATIVE_REVISION: Revision = Revision(1 << 63);
 
     /// All entries of these keys in the current state, in the order of their keys.
@@ -206,7 +213,7 @@ pub struct Put<'a> {
     pub previous: bool,
 }
 
-/// The lease of a key after a write. The key is deleted when the lease ends.
+/// The lease of a key after a write. The key is deleted when the lease expires or is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PutLease {
     /// This lease. With [`LeaseId::NONE`], the key has no lease.
@@ -276,30 +283,30 @@ impl<'a> Codec<'a> for Range<'a> {
     }
 
     #[inline]
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
         use range_flags::{AT, CONTINUATION, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
-        let flags = from.u8()?;
-        let mut range = Range::new(Keys::decode(from)?);
+        let flags = input.u8()?;
+        let mut range = Range::new(Keys::decode(input)?);
         if flags & AT != 0 {
-            range.at = Revision(from.u64()?);
+            range.at = Revision(input.u64()?);
         }
         if flags & LIMIT != 0 {
-            range.limit = from.u32()?;
+            range.limit = input.u32()?;
         }
         if flags & ORDER != 0 {
-            let order = from.u8()?;
-            let by = [SortBy::Key, SortBy::Version, SortBy::Created, SortBy::Modified, SortBy::Value]
+            let order = input.u8()?;
+            let sort_by = [SortBy::Key, SortBy::Version, SortBy::Created, SortBy::Modified, SortBy::Value]
                 .get(usize::from(order / 2))?;
-            range.order = Order { by: *by, descending: order % 2 == 1 };
+            range.order = Order { by: *sort_by, descending: order % 2 == 1 };
         }
         if flags & CONTINUATION != 0 {
-            range.continuation = Some(from.u64()?);
+            range.continuation = Some(input.u64()?);
         }
         if flags & MODIFIED != 0 {
-            range.modified = (Revision(from.u64()?), Revision(from.u64()?));
+            range.modified = (Revision(input.u64()?), Revision(input.u64()?));
         }
         if flags & CREATED != 0 {
-            range.created = (Revision(from.u64()?), Revision(from.u64()?));
+            range.created = (Revision(input.u64()?), Revision(input.u64()?));
         }
         range.part = match flags & (KEYS | COUNT) {
             0 => Part::Entries,
@@ -334,14 +341,14 @@ impl<'a> Codec<'a> for Put<'a> {
     }
 
     #[inline]
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
         use put_flags::{ALL, KEEP_LEASE, LEASE, PREVIOUS, VALUE};
-        let flags = from.u8().filter(|flags| flags & !ALL == 0)?;
-        let key = from.bytes()?;
-        let value = if flags & VALUE != 0 { Some(from.bytes()?) } else { None };
+        let flags = input.u8().filter(|flags| flags & !ALL == 0)?;
+        let key = input.bytes()?;
+        let value = if flags & VALUE != 0 { Some(input.bytes()?) } else { None };
         let lease = match flags & (LEASE | KEEP_LEASE) {
             0 => PutLease::To(LeaseId::NONE),
-            LEASE => PutLease::To(LeaseId(from.u64()?)),
+            LEASE => PutLease::To(LeaseId(input.u64()?)),
             KEEP_LEASE => PutLease::Keep,
             _ => return None,
         };

@@ -11,21 +11,24 @@ use crate::codec::{Codec, Cursor, push_words};
 use alloc::vec::Vec;
 use iosdb_core::Revision;
 
-/// Selects changes of the history.
+/// Selects the changes that a read of the history returns. Start with [`ChangeQuery::new`], and override the fields
+/// that you need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeQuery<'a> {
+    /// The keys whose changes are returned.
     pub keys: Keys<'a>,
-    /// The lowest revision. The read fails if that revision is compacted. With 0, the read includes the oldest retained
-    /// change.
+    /// The lowest revision, inclusive. The read fails if that revision is compacted. With 0, the read includes the
+    /// oldest retained change.
     pub first: Revision,
-    /// The highest revision. It may be above the current revision.
+    /// The highest revision, inclusive. It may be above the current revision.
     pub last: Revision,
+    /// Whether the changes are returned from the newest to the oldest, rather than from the oldest to the newest.
     pub newest_first: bool,
     /// Where to continue: the cursor that was returned with the previous page. A cursor is valid at every member.
     pub cursor: Option<u64>,
     /// Maximum number of changes in the page.
     pub limit: u32,
-    /// Values are cut to this length.
+    /// Values are truncated to this number of bytes.
     pub value_bytes: u32,
     /// With each change, also return the key's entry as it was before that change.
     pub previous: bool,
@@ -50,16 +53,16 @@ impl<'a> Codec<'a> for ChangeQuery<'a> {
         out.extend([self.newest_first, self.previous].map(u8::from));
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
         Some(Self {
-            keys: Keys::decode(from)?,
-            first: Revision(from.u64()?),
-            last: Revision(from.u64()?),
-            cursor: Some(from.u64()?).filter(|cursor| *cursor > 0),
-            limit: from.u32()?,
-            value_bytes: from.u32()?,
-            newest_first: from.flag()?,
-            previous: from.flag()?,
+            keys: Keys::decode(input)?,
+            first: Revision(input.u64()?),
+            last: Revision(input.u64()?),
+            cursor: Some(input.u64()?).filter(|cursor| *cursor > 0),
+            limit: input.u32()?,
+            value_bytes: input.u32()?,
+            newest_first: input.flag()?,
+            previous: input.flag()?,
         })
     }
 }

@@ -27,8 +27,8 @@ impl<'a> Codec<'a> for LeaseCursor<'a> {
         push_bytes(out, self.key);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { lease: LeaseId::decode(from)?, key: from.bytes()? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { lease: LeaseId::decode(input)?, key: input.bytes()? })
     }
 }
 
@@ -38,7 +38,7 @@ impl<'a> Codec<'a> for LeaseQuery<'a> {
         self.from.encode(out);
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(Self { locks: Codec::decode(from)?, from: Codec::decode(from)? })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(Self { locks: Codec::decode(input)?, from: Codec::decode(input)? })
     }
 }

@@ -54,7 +54,8 @@ pub enum BadRequest {
 
 /// Encodes a request.
 pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
-    // For a put without a lease this estimate is exact, so most requests need only one allocation.
+    // For a put without a lease this estimate is exact (a tag, flags and two 32-bit lengths make 10 bytes), so most
+    // requests need only one allocation.
     let estimated_len = |operation: &Operation<'_>| {
         10 + operation.key().map_or(0, <[u8]>::len) + operation.value().map_or(0, <[u8]>::len)
     };
@@ -64,8 +65,8 @@ pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
     Ok(Bytes::from(bytes))
 }
 
-/// Splits a request before each operation that writes a key a second time, because the store refuses to write a key
-/// twice in one request. Returns the parts in order. Each part is atomic, but the sequence of parts is not.
+/// Splits a request before each operation that writes a key a second time, because the store rejects a request that
+/// writes a key twice. Returns the parts in order. Each part is atomic, but the sequence of parts is not.
 pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut part = Vec::new();

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! request    operation+
-//! operation  01  flags u8  keys  [at u64] [limit u32] [order u8] [modified u64 u64] [created u64 u64]
-//!                                                            range
+//! operation  01  flags u8  keys  [at u64] [limit u32] [order u8] [continuation u64]
+//!                [modified u64 u64] [created u64 u64]        range
 //!            02  flags u8  key  [value]  [lease u64]         put
 //!            03  flags u8  keys  [limit u32]                 delete
 //!            04  key  by i64                                 increment
@@ -83,7 +83,7 @@ pub enum Operation<'a> {
     Refresh {
         leases: List<'a, LeaseId>,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     Revoke {
         lease: LeaseId,
     },
@@ -145,7 +145,7 @@ impl<'a> Operation<'a> {
         Operation::put_with_lease(key, value, LeaseId::NONE)
     }
 
-    /// Writes a key that is deleted when the lease ends.
+    /// Writes a key that is deleted when the lease expires or is revoked.
     pub const fn put_with_lease(key: &'a [u8], value: &'a [u8], lease: LeaseId) -> Self {
         Operation::Put(Put { key, value: Some(value), lease: PutLease::To(lease), previous: false })
     }
@@ -167,7 +167,7 @@ impl<'a> Operation<'a> {
 
     /// The operation of `request`, if it is of a kind that can start a TTL. Such an operation is alone in its request.
     #[inline]
-    pub(crate) fn with_ttl_of(request: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode_if_it_starts_a_ttl(request: &'a [u8]) -> Option<Self> {
         match request.first() {
             Some(&(GRANT | REFRESH | AUTH)) => Self::decode(&mut Cursor::new(request)),
             _ => None,
@@ -399,42 +399,42 @@ impl<'a> Codec<'a> for Operation<'a> {
     }
 
     #[inline]
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        Some(match from.u8()? {
-            RANGE => Operation::Range(Range::decode(from)?),
-            PUT => Operation::Put(Put::decode(from)?),
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        Some(match input.u8()? {
+            RANGE => Operation::Range(Range::decode(input)?),
+            PUT => Operation::Put(Put::decode(input)?),
             DELETE => {
-                let flags = from.u8().filter(|flags| flags & !delete_flags::ALL == 0)?;
-                let keys = Keys::decode(from)?;
-                let limit = if flags & delete_flags::LIMIT != 0 { from.u32()? } else { u32::MAX };
+                let flags = input.u8().filter(|flags| flags & !delete_flags::ALL == 0)?;
+                let keys = Keys::decode(input)?;
+                let limit = if flags & delete_flags::LIMIT != 0 { input.u32()? } else { u32::MAX };
                 Operation::Delete { keys, limit, previous: flags & delete_flags::PREVIOUS != 0 }
             }
-            INCREMENT => Operation::Increment { key: from.bytes()?, by: from.u64()?.cast_signed() },
+            INCREMENT => Operation::Increment { key: input.bytes()?, by: input.u64()?.cast_signed() },
             PUT_SEQUENTIAL => {
-                Operation::PutSequential { prefix: from.bytes()?, value: from.bytes()?, lease: LeaseId(from.u64()?) }
+                Operation::PutSequential { prefix: input.bytes()?, value: input.bytes()?, lease: LeaseId(input.u64()?) }
             }
             IF => Operation::If {
-                compares: List::new(from.bytes()?),
-                then: List::new(from.bytes()?),
-                otherwise: List::new(from.bytes()?),
+                compares: List::new(input.bytes()?),
+                then: List::new(input.bytes()?),
+                otherwise: List::new(input.bytes()?),
             },
-            GRANT => Operation::Grant { lease: LeaseId(from.u64()?), ttl: Nanos(from.u64()?) },
-            REFRESH => Operation::Refresh { leases: List::new(from.bytes()?) },
-            REVOKE => Operation::Revoke { lease: LeaseId(from.u64()?) },
-            SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },
-            LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
-            SIZES => Operation::Sizes(Codec::decode(from)?),
-            DESCRIBE_LEASES => Operation::DescribeLeases(LeaseQuery::decode(from)?),
-            PLAN_UNDO => Operation::PlanUndo(PlanQuery::decode(from)?),
-            COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
-            RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
-            CHANGES => Operation::Changes(ChangeQuery::decode(from)?),
-            REVISION_AT => Operation::RevisionAt { time: UnixTime(from.u64()?) },
+            GRANT => Operation::Grant { lease: LeaseId(input.u64()?), ttl: Nanos(input.u64()?) },
+            REFRESH => Operation::Refresh { leases: List::new(input.bytes()?) },
+            REVOKE => Operation::Revoke { lease: LeaseId(input.u64()?) },
+            SHOW_LEASE => Operation::ShowLease { lease: LeaseId(input.u64()?), keys: input.flag()? },
+            LEASES => Operation::Leases { from: LeaseId(input.u64()?) },
+            SIZES => Operation::Sizes(Codec::decode(input)?),
+            DESCRIBE_LEASES => Operation::DescribeLeases(LeaseQuery::decode(input)?),
+            PLAN_UNDO => Operation::PlanUndo(PlanQuery::decode(input)?),
+            COMPACT => Operation::Compact { revision: Revision(input.u64()?) },
+            RAISE_REVISION => Operation::RaiseRevision { revision: Revision(input.u64()?) },
+            CHANGES => Operation::Changes(ChangeQuery::decode(input)?),
+            REVISION_AT => Operation::RevisionAt { time: UnixTime(input.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
             ALLOW_LARGE => Operation::AllowLarge,
-            BACKUP => Operation::Backup(BackupRequest::decode(from)?),
-            AUTH => Operation::Auth(AuthRequest::decode(from)?),
-            ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
+            BACKUP => Operation::Backup(BackupRequest::decode(input)?),
+            AUTH => Operation::Auth(AuthRequest::decode(input)?),
+            ALARM => Operation::Alarm { alarm: Alarm::decode(input)?, is_active: input.flag()? },
             _ => return None,
         })
     }

@@ -14,12 +14,16 @@ pub struct Compare<'a> {
     pub target: Target<'a>,
 }
 
-/// How the key's stored field must compare with the given value.
+/// How a field of the stored key must compare with the value in a condition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
+    /// The stored field equals the given value.
     Equal,
+    /// The stored field differs from the given value.
     NotEqual,
+    /// The stored field is less than the given value.
     Less,
+    /// The stored field is greater than the given value.
     Greater,
 }
 
@@ -70,17 +74,17 @@ impl<'a> Codec<'a> for Compare<'a> {
         }
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let keys = Keys::decode(from)?;
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let keys = Keys::decode(input)?;
         let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
-        let relation = *relations.get(usize::from(from.u8()?))?;
-        let target = match from.u8()? {
-            0 => Target::Value(from.bytes()?),
-            1 => Target::Version(from.u64()?),
-            2 => Target::Created(Revision(from.u64()?)),
-            3 => Target::Modified(Revision(from.u64()?)),
-            4 => Target::Lease(LeaseId(from.u64()?)),
-            5 => Target::Changed(Revision(from.u64()?)),
+        let relation = *relations.get(usize::from(input.u8()?))?;
+        let target = match input.u8()? {
+            0 => Target::Value(input.bytes()?),
+            1 => Target::Version(input.u64()?),
+            2 => Target::Created(Revision(input.u64()?)),
+            3 => Target::Modified(Revision(input.u64()?)),
+            4 => Target::Lease(LeaseId(input.u64()?)),
+            5 => Target::Changed(Revision(input.u64()?)),
             _ => return None,
         };
         Some(Compare { keys, relation, target })

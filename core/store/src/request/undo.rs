@@ -1,20 +1,19 @@
-//! The read request that asks the store for the plan of an [undo](crate::undo).
+//! The read request for the plan of an [undo](crate::undo).
 
 use super::Keys;
 use crate::codec::{Codec, Cursor, push_words};
 use alloc::vec::Vec;
 use iosdb_core::Revision;
 
-/// The changes to take back.
+/// The changes to revert.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Scope {
     pub first: Revision,
     /// Inclusive. `Revision(0)` stands for the current revision.
     pub last: Revision,
-    /// Considers only each key's latest change in `first..=last`, and takes it back only if it is a deletion.
+    /// Considers only each key's latest change in `first..=last`, and reverts it only if it is a deletion.
     pub deletions_only: bool,
-    /// Also takes back changes of keys that have a lease, if the lease still exists. Keys of locks are always left
-    /// alone.
+    /// Also reverts changes of keys that have a lease, if the lease still exists. Keys of locks are always left alone.
     pub with_leases: bool,
 }
 
@@ -40,10 +39,10 @@ impl<'a> Codec<'a> for PlanQuery<'a> {
         out.extend([deletions_only, with_leases].map(u8::from));
     }
 
-    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        let keys = Keys::decode(from)?;
-        let first = Revision(from.u64()?);
-        let last = Revision(from.u64()?);
-        Some(Self { keys, scope: Scope { first, last, deletions_only: from.flag()?, with_leases: from.flag()? } })
+    fn decode(input: &mut Cursor<'a>) -> Option<Self> {
+        let keys = Keys::decode(input)?;
+        let first = Revision(input.u64()?);
+        let last = Revision(input.u64()?);
+        Some(Self { keys, scope: Scope { first, last, deletions_only: input.flag()?, with_leases: input.flag()? } })
     }
 }

@@ -27,6 +27,7 @@ use iosdb_core::{
 pub(super) const AUTHOR: u8 = 33;
 
 pub(super) type AuthorId = u16;
+/// The number of bits that a stored timestamp has for the id of its author.
 pub(super) const ID_BITS: u32 = 14;
 pub(super) const UNKNOWN: AuthorId = 0;
 pub(super) const LEASE_EXPIRY: AuthorId = 1;
@@ -44,8 +45,8 @@ struct References {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Authors {
-    /// The encoded authors. Each name starts with the lengths of the address and of the user, one byte each. Then
-    /// come the address, the user and the program, as [`Author::from_parts`] takes them.
+    /// The encoded authors. Each name starts with the lengths of the address and of the user, one byte each. The
+    /// address, the user and the program name follow, as [`Author::from_parts`] takes them.
     pub names: Table<AuthorId, Vec<u8>, AUTHOR>,
     ids: BTreeMap<Vec<u8>, AuthorId>,
     /// Indexed by the id minus [`FIRST_ROW`].
@@ -73,6 +74,7 @@ impl PartialEq for Authors {
 
 impl Eq for Authors {}
 
+/// Splits an encoded name into the address, the user and the program name.
 #[inline]
 fn split(name: &[u8]) -> Option<[&[u8]; 3]> {
     let ([address_len, user_len], rest) = name.split_first_chunk()?;

@@ -1,7 +1,8 @@
 //! Keeps the store within the [capacity](iosdb_core::Capacity) of its cluster while requests are executed or replayed.
 //!
-//! The [quota](super::quota) is checked at admission, so concurrent writes can pass it together. The *ceiling*, a
-//! little above the quota, is checked at execution. The history gets the memory that the state leaves free.
+//! The [quota](super::quota) is checked at admission, so concurrent writes can each pass the check and together exceed
+//! the quota. The *ceiling*, a little above the quota, is checked at execution. The history gets the memory that the
+//! state leaves free.
 
 use super::{Store, leases::LEASE_BYTES};
 use crate::ExecutionError;
@@ -36,7 +37,8 @@ impl Store {
         self.history_bytes.min(self.history_capacity())
     }
 
-    /// How many leases a user without a limit may own: as many as still fit in the quota, or a quarter of the reserve.
+    /// How many leases a user without a limit may own: as many as still fit in the quota, but at least as many as fit
+    /// in a quarter of the reserve.
     pub(super) fn lease_share(&self) -> u64 {
         let quota = self.capacity.map_or(u64::MAX, |capacity| capacity.quota_bytes);
         let Footprint { ordinary, reserved } = self.footprint();
@@ -48,7 +50,8 @@ impl Store {
     }
 
     /// Fails if a request grows the state beyond the ceiling, except within the reserve. A key that loses its lease
-    /// counts as growth. Otherwise a client could create keys in the reserve, and detach them to make room for more.
+    /// counts as growth. Otherwise a client could create keys in the reserve, and detach them from their lease to free
+    /// the reserve for more keys.
     #[inline]
     pub(super) fn check_ceiling(&self, before: Footprint, after: Footprint) -> Result<(), ExecutionError> {
         let quota = self.capacity.map_or(u64::MAX, |capacity| capacity.quota_bytes);

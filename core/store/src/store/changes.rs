@@ -1,5 +1,5 @@
 //! Reads of the history, by key and by time. These reads see only retained changes, which are those that no compaction
-//! has removed. So all members give the same answers.
+//! has removed. So all members return the same results.
 
 use super::{Entry, Store, history::Position, key::Key, timestamps::PackedTimestamp};
 use crate::{
@@ -29,9 +29,9 @@ impl Store {
         let positions = self.unread_positions(query)?;
         let mut page = Page { query, writer, bytes: Vec::new(), count: 0 };
         let boundary = match (query.newest_first, query.keys) {
-            (true, Keys::One(key)) => self.fill_from_key(&mut page, key, positions),
-            (true, _) => self.fill(&mut page, positions.rev()).map(|position| position + 1),
-            (false, _) => self.fill(&mut page, positions),
+            (true, Keys::One(key)) => self.fill_page_from_key(&mut page, key, positions),
+            (true, _) => self.fill_page(&mut page, positions.rev()).map(|position| position + 1),
+            (false, _) => self.fill_page(&mut page, positions),
         };
         let bytes = page.bytes;
         writer.meter.charge(work::copying(bytes.len()));
@@ -65,7 +65,7 @@ impl Store {
 
     /// Visits the changes at `positions`, and adds those that match the query's keys to the page. Returns the position
     /// at which the next page starts, if there is a next page.
-    fn fill(&self, page: &mut Page<'_>, positions: impl Iterator<Item = u64>) -> Option<u64> {
+    fn fill_page(&self, page: &mut Page<'_>, positions: impl Iterator<Item = u64>) -> Option<u64> {
         let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
         for (visited, position) in positions.map(Position).enumerate() {
             let change = self.history.get(position).expect("only retained changes are read");
@@ -73,7 +73,7 @@ impl Store {
             if visited == self.page_visits()
                 || page.writer.check_work().is_err()
                 || watch.keys.contains(change.key.as_slice())
-                    && !self.add(
+                    && !self.add_to_page(
                         page,
                         self.event(&watch, position, change, page.query.value_bytes as usize),
                         change.timestamp,
@@ -88,14 +88,15 @@ impl Store {
     /// Fills the page with the changes of one key, newest first. Each change links to the previous change of its key,
     /// so the changes of other keys cost nothing. If there is a next page, returns the end of the range of positions
     /// that are still unvisited.
-    fn fill_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
+    fn fill_page_from_key(&self, page: &mut Page<'_>, key: &[u8], positions: Range<u64>) -> Option<u64> {
         let history = &self.history;
         let current = self.entries.get(key);
         let latest = current.map(|entry| entry.change).or_else(|| history.deletion_of(&Key::new(key)))?;
-        let newest =
-            history.earliest_from(Position(positions.end), latest).map_or(Some(latest), |it| history.previous(it));
+        let newest = history
+            .earliest_from(Position(positions.end), latest)
+            .map_or(Some(latest), |position| history.previous(position));
         let chain = core::iter::successors(newest, |position| history.previous(*position)).map(|position| position.0);
-        if let Some(position) = self.fill(page, chain.take_while(|position| positions.contains(position))) {
+        if let Some(position) = self.fill_page(page, chain.take_while(|position| positions.contains(position))) {
             return Some(position + 1);
         }
         // All retained changes of the key have been visited. The last item to report is the entry that the key had
@@ -108,11 +109,11 @@ impl Store {
         let entry = oldest.map_or(current, |change| change.before.as_ref()).filter(is_selected)?;
         let pair = self.checked_pair(key, entry, page.query.value_bytes as usize);
         let event = Event { revision: entry.metadata.modified, pair, deleted: false, previous: None };
-        (!self.add(page, event, entry.timestamp)).then_some(history.first().0)
+        (!self.add_to_page(page, event, entry.timestamp)).then_some(history.first().0)
     }
 
     /// Adds a change, or returns false if the page is full. The first change of a page is exempt from the size limit.
-    fn add(&self, page: &mut Page<'_>, mut event: Event<'_>, timestamp: PackedTimestamp) -> bool {
+    fn add_to_page(&self, page: &mut Page<'_>, mut event: Event<'_>, timestamp: PackedTimestamp) -> bool {
         if page.count == page.query.limit {
             return false;
         }
@@ -135,16 +136,17 @@ impl Store {
         true
     }
 
-    /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be, and if
-    /// the time is doubtful.
+    /// The revision that the store had reached at the time of day `time`. Fails if that revision is or might be
+    /// compacted, or if the time is ambiguous because the clock was stepped.
     pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
         let history = &self.history;
         let calendar = self.calendar();
         let first_revision = self.timestamps.first_revision;
         let now = calendar.now();
         let first_time = calendar.since();
-        let doubt = |times: [_; 2]| ExecutionError::DoubtfulTime(times.map(|time| self.revision_at_steady_time(time)));
-        let time = calendar.steady_time(time).map_err(doubt)?;
+        let ambiguous_time_error =
+            |times: [_; 2]| ExecutionError::DoubtfulTime(times.map(|time| self.revision_at_steady_time(time)));
+        let time = calendar.steady_time(time).map_err(ambiguous_time_error)?;
         let oldest = if history.compacted() > first_revision {
             history.get(history.first()).map_or(now, |change| change.timestamp.time())
         } else if first_revision > Revision(1) {

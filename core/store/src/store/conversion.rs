@@ -14,7 +14,8 @@ use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use iosdb_core::{LeaseId, Nanos, Revision, permissions::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What only Ios knows of an entry: the position, time and author of its last change. Zeros mean unknown.
+/// The data of an entry that etcd has no counterpart for: the position, time and author of its last change. Zeros mean
+/// unknown.
 pub type Provenance = [u8; 15];
 
 /// A part of the store's snapshot that etcd's data model has too.
@@ -27,7 +28,7 @@ pub enum Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Returns `None` for all other parts.
+    /// Decodes a part of a snapshot. Returns `None` for a part that has no counterpart in etcd.
     pub fn of(part: &'a [u8]) -> Option<Self> {
         let mut part = Cursor::new(part);
         match part.u8()? {
@@ -38,7 +39,7 @@ impl<'a> Record<'a> {
                 let provenance = part.array()?;
                 Some(Self::Entry(Pair { key, metadata, value: part.rest() }, provenance))
             }
-            tag => users::record(tag, part.rest()),
+            tag => users::decode_record(tag, part.rest()),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Predicts the execution time of a batch by a short dry run on the meter. The leader ends a batch after a costly
-//! request, and members expect each other's pause. No bound rests on the prediction: execution has its own limits.
+//! Predicts the execution time of a batch by a short dry run on the work meter. The leader closes a batch after an
+//! expensive request, and members use the prediction to anticipate that their peers will pause. No bound depends on the
+//! prediction, because execution has its own limits.
 
 use super::{Store, history::ReadView, key::change_work, read::Pagination};
 use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply::Writer};
@@ -13,7 +14,7 @@ use iosdb_core::{
 /// The time of one unit of work, with a margin for slow machines, and for the case that members execute the batch one
 /// after another.
 const UNIT_TIME: Nanos = Nanos(12);
-/// A request that needs more work for its dry run is expected to reach the limit of a request.
+/// If the dry run of a request needs more work than this, the request is expected to use its full work limit.
 pub(super) const DRY_RUN_WORK_MAX: Work = 4_000_000;
 
 impl Store {
@@ -28,59 +29,70 @@ impl Store {
         UNIT_TIME.times(leases.map(|lease| self.leases.deletion_work(lease)).max().unwrap_or(0))
     }
 
-    /// Counts both branches of a transaction, and ignores most operations on single keys.
+    /// Predicts the execution time of a request. Counts both branches of a transaction, and ignores most operations on
+    /// single keys.
     pub(super) fn request_time(&self, caller: CallerRef<'_>, request: &[u8]) -> Nanos {
         if List::new(request).into_iter().all(|operation| operation.is_some_and(is_fast)) {
             return Nanos::ZERO;
         }
         let before = self.meter.reading();
-        let verdict = self.check_permissions(caller, Action::Request(request));
+        let permission_check = self.check_permissions(caller, Action::Request(request));
         let check_time = UNIT_TIME.times(work::unpaid(request, self.meter.reading() - before));
         // A forbidden request gets no dry run, because the delay would reveal how many keys exist.
-        if verdict.is_err() {
+        if permission_check.is_err() {
             return check_time;
         }
         check_time
             + self.metered(|meter| {
                 let limits = WorkLimits { request_work: DRY_RUN_WORK_MAX, ..self.work_limits };
                 let mut reply = Vec::new();
-                let changes = self.dry_run(List::new(request), &mut Writer::new(&mut reply, &limits, meter));
-                UNIT_TIME
-                    .times(changes.map_or(Work::MAX, |work| work + meter.reading()).min(self.work_limits.request_work))
+                let predicted_work = self.dry_run(List::new(request), &mut Writer::new(&mut reply, &limits, meter));
+                UNIT_TIME.times(
+                    predicted_work.map_or(Work::MAX, |work| work + meter.reading()).min(self.work_limits.request_work),
+                )
             })
     }
 
-    /// Performs the scans of `operations`, and returns the work of the changes that would follow them. Fails only
-    /// if the dry run is out of work: a scan that fails now may succeed in the state that the request will meet.
+    /// Performs the scans of `operations`, and returns the work of the changes that would follow them. Fails only if
+    /// the dry run exceeds its work limit. Other errors are ignored, because a scan that fails now may succeed in the
+    /// state in which the request is actually executed.
     fn dry_run(&self, operations: List<'_, Operation<'_>>, writer: &mut Writer<'_>) -> Result<Work, ExecutionError> {
-        let mut changes = 0;
+        let mut total_work = 0;
         // The bytes come from a peer, so they may be malformed.
-        for operation in operations.into_iter().map_while(|it| it).filter(|it| !is_fast(*it)) {
+        for operation in
+            operations.into_iter().map_while(|operation| operation).filter(|operation| !is_fast(*operation))
+        {
             match operation {
-                Operation::Put(put) => changes += self.get(put.key).map_or(0, |(value, _)| work::copying(value.len())),
-                Operation::Revoke { lease } => changes += self.leases.deletion_work(lease),
+                Operation::Put(put) => {
+                    total_work += self.get(put.key).map_or(0, |(value, _)| work::copying(value.len()))
+                }
+                Operation::Revoke { lease } => total_work += self.leases.deletion_work(lease),
                 Operation::Delete { keys, limit, .. } => {
                     for (key, _) in self.entries_at(keys, ReadView::CURRENT, writer.meter).take(limit as usize) {
                         writer.check_work()?;
-                        changes += change_work(key.as_slice());
+                        total_work += change_work(key.as_slice());
                     }
                 }
                 Operation::If { compares, then, otherwise } => {
-                    for compare in compares.into_iter().map_while(|it| it).filter(|it| !matches!(it.keys, Keys::One(_)))
+                    for compare in compares
+                        .into_iter()
+                        .map_while(|compare| compare)
+                        .filter(|compare| !matches!(compare.keys, Keys::One(_)))
                     {
                         _ = self.holds(&compare, writer);
                         writer.check_work()?;
                     }
-                    changes += self.dry_run(then, writer)? + self.dry_run(otherwise, writer)?;
+                    total_work += self.dry_run(then, writer)? + self.dry_run(otherwise, writer)?;
                 }
                 read => _ = self.read(read, Pagination::Forbidden, writer),
             }
             writer.check_work()?;
         }
-        Ok(changes)
+        Ok(total_work)
     }
 }
 
+/// Whether the dry run may skip an operation, because it involves no scan and copies no stored value.
 fn is_fast(operation: Operation<'_>) -> bool {
     match operation {
         Operation::Put(Put { value, .. }) => value.is_some(),

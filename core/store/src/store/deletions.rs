@@ -1,15 +1,16 @@
 //! The index of deleted keys: an ordered map from each key to the position of its deletion.
 //!
-//! A scan wants only the deletions after some position. It cannot be charged for skipping the others, because members
-//! differ in how many compacted deletions they have in memory. So the map is a B-tree that knows the newest position
-//! in each subtree, and a scan never enters a subtree without a deletion for it.
+//! A scan needs only the deletions after some position. It must not be charged work for skipping the others, because
+//! members differ in how many compacted deletions they have in memory, and the charge must be the same on all members.
+//! So the map is a B-tree that records the newest position in each subtree, and a scan never enters a subtree that has
+//! no deletion new enough.
 
 use super::{history::Position, key::Key};
 use alloc::vec::Vec;
 
 /// A node is split when it has this many items. Nodes are not merged, but removed when they are empty.
 const FANOUT: usize = 32;
-/// A node frees its spare capacity once it uses less than this part.
+/// A node frees its spare capacity once its length falls below its capacity divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 
 /// A node of the tree. Only the root may be empty.
@@ -106,6 +107,7 @@ impl Deletions {
         self.items.partition_point(|(other, _)| other <= key)
     }
 
+    /// The item that represents this node in its parent.
     fn summary(&self) -> (Key, Position) {
         let newest = self.items.iter().fold(0, |newest, (_, position)| position.0.max(newest));
         (self.items[0].0.clone(), Position(newest))
@@ -123,15 +125,18 @@ mod tests {
         let mut tree = Deletions::default();
         let mut map = BTreeMap::new();
         for step in 0..10_000 {
-            let draw = |limit| hash_words([step, limit]) % limit;
-            let key = Key::new(&draw(3000).to_be_bytes());
-            let position = Position(draw(500));
+            let random_below = |limit| hash_words([step, limit]) % limit;
+            let key = Key::new(&random_below(3000).to_be_bytes());
+            let position = Position(random_below(500));
             assert_eq!(tree.get(&key), map.get(&key).copied());
             if step % 50 == 0 {
-                let expected = map.range(&key..).map(|(key, at)| (key, *at)).filter(|(_, at)| *at >= position);
+                let expected = map
+                    .range(&key..)
+                    .map(|(key, deleted_at)| (key, *deleted_at))
+                    .filter(|(_, deleted_at)| *deleted_at >= position);
                 assert!(tree.range(&key, position).eq(expected));
             }
-            if draw(3) == 0 {
+            if random_below(3) == 0 {
                 assert_eq!(tree.remove(&key), map.remove(&key));
             } else {
                 tree.insert(key.clone(), position);

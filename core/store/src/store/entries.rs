@@ -143,8 +143,9 @@ impl Entries {
         self.get_slot(slot).filter(|(key, _)| self.search(key) == Some(slot))
     }
 
-    /// Bypasses the hashes, for [`super::Store::flip_bit`].
-    pub fn pick(&mut self, choice: usize) -> Option<&mut (Key, Entry)> {
+    /// Mutable access to the slot `choice`, modulo the number of slots. It bypasses the hashes, so that
+    /// [`super::Store::flip_bit`] can simulate memory corruption.
+    pub fn item_to_corrupt(&mut self, choice: usize) -> Option<&mut (Key, Entry)> {
         let slot = choice.checked_rem(self.len())?;
         Some(&mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE])
     }

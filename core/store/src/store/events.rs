@@ -52,7 +52,7 @@ impl Store {
         from.revision.max(self.revision.next()).into()
     }
 
-    /// The caller uses the first `used_bytes` of each value.
+    /// Builds the event of a change. The caller uses only the first `used_bytes` of each value.
     pub(super) fn event<'s>(
         &'s self,
         watch: &Watch<'_>,

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// A request that is being executed.
 struct Execution<'a> {
-    at: &'a ApplyContext<'a>,
+    context: &'a ApplyContext<'a>,
     meter: &'a Meter,
     /// The revision that the request's changes get.
     revision: Revision,
@@ -38,12 +38,12 @@ struct Execution<'a> {
 }
 
 impl Store {
-    pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+    pub(super) fn execute(&mut self, context: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let start = self.history.end();
         let bytes = self.bytes + self.history.bytes();
         let meter = &Meter::default();
         let mut execution = Execution {
-            at,
+            context,
             meter,
             revision: Revision(self.revision.0 + 1),
             operation_count: 0,
@@ -55,16 +55,16 @@ impl Store {
         let result = self.run(&mut execution, List::new(request), &mut writer);
         let result = result.and_then(|()| self.check_ceiling(before, self.footprint()));
         if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
-            self.undo(start);
+            self.roll_back(start);
             writer.reject(&error);
         }
         self.meter.charge(meter.reading());
-        self.end_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));
+        self.finish_changes(start, execution.revision, (self.bytes + self.history.bytes()).saturating_sub(bytes));
     }
 
     /// If any key has changed since `start`, advances the store to `revision` and trims the history. The store
     /// and its history have grown by `added_bytes`.
-    pub(super) fn end_changes(&mut self, start: Position, revision: Revision, added_bytes: u64) {
+    pub(super) fn finish_changes(&mut self, start: Position, revision: Revision, added_bytes: u64) {
         if self.history.end() != start {
             self.revision = revision;
             self.count_authors(start);
@@ -89,7 +89,8 @@ impl Store {
             writer.check_work()?;
             execution.operation_count += 1;
             let operation = operation.ok_or(ExecutionError::Malformed)?;
-            // A rollback restores only keys. `check` refuses such a request, but `apply` must survive any bytes.
+            // A rollback restores only keys, so an operation that changes anything else must be alone in its request.
+            // `check` rejects other requests, but `apply` must cope with arbitrary bytes.
             if operation.must_be_alone() && (execution.operation_count > 1 || operations.into_iter().nth(1).is_some()) {
                 return Err(ExecutionError::Malformed);
             }
@@ -119,7 +120,7 @@ impl Store {
                 }
                 Operation::Revoke { lease } => {
                     self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-                    self.end_lease(lease, execution.revision);
+                    self.remove_lease(lease, execution.revision);
                     writer.done();
                 }
                 Operation::Compact { revision } => {
@@ -147,7 +148,7 @@ impl Store {
                     writer.done();
                 }
                 Operation::Backup(request) => self.execute_backup(request, writer)?,
-                Operation::Auth(request) => self.manage_users(execution.at, request, writer),
+                Operation::Auth(request) => self.manage_users(execution.context, request, writer),
                 read => self.read(read, Pagination::Forbidden, writer)?,
             }
         }
@@ -159,7 +160,7 @@ impl Store {
             return Err(ExecutionError::Malformed);
         }
         if revision > self.revision {
-            self.record(StreamChange::RaiseRevision, revision);
+            self.record_in_stream(StreamChange::RaiseRevision, revision);
             self.revision = revision;
         }
         Ok(())
@@ -178,7 +179,7 @@ impl Store {
             (Some(value), _) => value.into(),
             (None, Some(entry)) => {
                 writer.reserve_bytes(entry.value.len())?;
-                self.check_use(key, entry, usize::MAX);
+                self.verify_entry(key, entry, usize::MAX);
                 entry.value.clone()
             }
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
@@ -204,7 +205,7 @@ impl Store {
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
             let bytes_max = if execution.is_large { usize::MAX } else { self.work_limits.deletion_bytes };
-            // An expiry cannot be refused, so its work is bounded here.
+            // The expiry of a lease cannot be rejected, so its work is bounded here, when a key is attached.
             if !self.leases.can_attach(lease, key, bytes_max, self.work_limits.request_work) {
                 return Err(ExecutionError::TooLarge);
             }
@@ -259,7 +260,7 @@ impl Store {
             if entry.is_some_and(|entry| entry.metadata.modified == execution.revision) && !execution.may_rewrite {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
-            // Charged in advance, so that a deletion above the limit has nothing to roll back.
+            // Charge the work in advance, so that a deletion above the limit has nothing to roll back.
             execution.meter.charge(change_work(key.as_slice()));
             writer.visit()?;
             writer.charge_deletion(deletion_bytes(key.as_slice()))?;
@@ -284,27 +285,27 @@ impl Store {
         &mut self,
         execution: &Execution<'_>,
         key: &[u8],
-        by: i64,
+        delta: i64,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let (number, lease) = match self.entries.get(key) {
             None => (0, PutLease::To(LeaseId::NONE)),
             Some(entry) => {
                 execution.meter.charge(2 * work::copying(entry.value.len()));
-                self.check_use(key, entry, usize::MAX);
+                self.verify_entry(key, entry, usize::MAX);
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
                 (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, PutLease::Keep)
             }
         };
-        let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
+        let sum = number.checked_add(delta).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
         self.write(execution, key, sum.to_string().as_bytes().into(), lease)?;
         writer.number(sum);
         Ok(())
     }
 
     /// Rolls back all changes that the history has recorded since `start`.
-    fn undo(&mut self, start: Position) {
+    fn roll_back(&mut self, start: Position) {
         while self.history.end() != start {
             let change = self.history.pop();
             self.meter.charge(change_work(change.key.as_slice()));
@@ -324,11 +325,11 @@ impl Store {
         Some(())
     }
 
-    fn manage_users(&mut self, at: &ApplyContext, request: crate::auth::AuthRequest<'_>, writer: &mut Writer<'_>) {
+    fn manage_users(&mut self, context: &ApplyContext, request: crate::auth::AuthRequest<'_>, writer: &mut Writer<'_>) {
         let before = self.users.status;
-        writer.auth(self.users.execute(request, at));
+        writer.auth(self.users.execute(request, context));
         if self.users.status != before {
-            self.record(StreamChange::Auth(request), self.revision);
+            self.record_in_stream(StreamChange::Auth(request), self.revision);
         }
         self.count_new_quotas();
     }
@@ -345,18 +346,18 @@ impl Store {
         if self.leases.exists(lease) {
             return Err(ExecutionError::LeaseExists(lease));
         }
-        self.users.check_lease_limit(execution.at.caller, self.lease_share())?;
-        // A rollback would not remove the lease.
+        self.users.check_lease_limit(execution.context.caller, self.lease_share())?;
+        // Check the ceiling before the grant, because a rollback would not remove the lease.
         let before = self.footprint();
         self.check_ceiling(before, Footprint { reserved: before.reserved + LEASE_BYTES, ..before })?;
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
-        let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
+        let lease = if lease == LeaseId::NONE { self.new_lease(execution.context) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
-        self.users.record_owner(lease, execution.at.caller);
+        self.users.record_owner(lease, execution.context.caller);
         self.timestamps.set_grant(lease, Some(self.timestamps.current()));
-        let owner = self.users.identify(execution.at.caller).ok().flatten();
+        let owner = self.users.identify(execution.context.caller).ok().flatten();
         let id_counter = self.leases.id_counter;
-        self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
+        self.record_in_stream(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
         self.lease_counts.granted += 1;
         writer.granted(lease, ttl);
         Ok(())
@@ -364,11 +365,11 @@ impl Store {
 
     /// A new lease id, derived from the log position of the grant. A restored cluster takes ids from a counter instead.
     /// Ids that clients have chosen explicitly are skipped.
-    fn new_lease(&mut self, at: &ApplyContext) -> LeaseId {
+    fn new_lease(&mut self, context: &ApplyContext) -> LeaseId {
         if self.leases.id_counter > 0 {
             return self.leases.next_from_counter();
         }
-        let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
+        let first = context.index.0 << 16 | u64::from(context.position & 0xffff);
         // If a batch has more than 65536 grants, their ids run into the range of the next index.
         let used = self.leases.all_ids_from(LeaseId(first)).zip(first..).take_while(|(lease, id)| lease.0 == *id);
         LeaseId(first + used.inspect(|_| self.meter.charge(work::SKIP)).count() as u64)
@@ -385,20 +386,20 @@ impl Store {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
             self.timestamps.begin_as(ChangeTimestamp { time: self.timestamps.now(), author: Author::LeaseExpiry });
-            deleted_count += 1 + self.end_lease(lease, revision);
+            deleted_count += 1 + self.remove_lease(lease, revision);
             self.lease_counts.expired += 1;
-            self.end_changes(start, revision, 0);
+            self.finish_changes(start, revision, 0);
         }
     }
 
     /// Removes a lease and deletes its keys. Returns the number of keys.
-    fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
+    fn remove_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
         self.meter.charge(work::SEARCH + self.leases.deletion_work(lease));
         let keys = self.leases.remove(lease).unwrap_or_default();
         self.users.set_owner(lease, None);
         self.timestamps.set_grant(lease, None);
         let count = keys.len();
-        self.record(StreamChange::EndLease { lease }, if count == 0 { self.revision } else { revision });
+        self.record_in_stream(StreamChange::EndLease { lease }, if count == 0 { self.revision } else { revision });
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");
             self.history.push(revision, key, Some(entry), true, self.timestamps.current());

@@ -29,8 +29,8 @@ pub(super) struct Key {
     /// The first bytes of the key, zero padding, and the key's length (capped at [`HEAD_BYTES`]). Heads therefore sort
     /// like their keys, and a key sorts after its own prefixes.
     head: [u8; HEAD_BYTES],
-    /// The whole key if it does not fit into the head, shared by all copies. `Arc<Box<..>>` takes one word here;
-    /// `Arc<[u8]>` would take two.
+    /// The whole key if it does not fit into the head, shared by all copies. `Arc<Box<..>>` is a thin pointer, whereas
+    /// `Arc<[u8]>` would take twice the space here.
     long_key: Option<Arc<Box<[u8]>>>,
 }
 
@@ -69,10 +69,10 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         for index in 0..HEAD_BYTES / 8 {
-            let one = self.word(index);
-            let other = other.word(index);
-            if one != other {
-                return if one < other { Ordering::Less } else { Ordering::Greater };
+            let own_word = self.word(index);
+            let other_word = other.word(index);
+            if own_word != other_word {
+                return if own_word < other_word { Ordering::Less } else { Ordering::Greater };
             }
         }
         self.long_key.cmp(&other.long_key)
@@ -99,11 +99,11 @@ mod tests {
                 keys.push([&[b'a'].repeat(length)[..], &[byte]].concat());
             }
         }
-        for one in &keys {
-            assert_eq!(Key::new(one).as_slice(), one);
-            for other in &keys {
-                assert_eq!(Key::new(one).cmp(&Key::new(other)), one.cmp(other), "{one:?} {other:?}");
-                assert_eq!(Key::new(one) == Key::new(other), one == other);
+        for left in &keys {
+            assert_eq!(Key::new(left).as_slice(), left);
+            for right in &keys {
+                assert_eq!(Key::new(left).cmp(&Key::new(right)), left.cmp(right), "{left:?} {right:?}");
+                assert_eq!(Key::new(left) == Key::new(right), left == right);
             }
         }
     }

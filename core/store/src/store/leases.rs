@@ -1,6 +1,6 @@
-//! Leases. A lease has a time to live (TTL). When the lease ends, the keys attached to it are deleted.
+//! Leases. A lease has a time to live (TTL). When the lease expires or is revoked, the keys attached to it are deleted.
 //!
-//! All times are log time, which advances only by log entries. So replicas agree on when a lease ends, and leader
+//! All times are log time, which advances only by log entries. So replicas agree on when a lease expires, and leader
 //! elections do not count against a TTL. However long the leader is paused, log time then advances by only a bounded
 //! step. So the leases do not all expire at once when the leader resumes.
 
@@ -30,7 +30,7 @@ pub(super) const LEASE_BYTES: u64 = 150;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Expiry {
     pub ttl: Nanos,
-    /// The lease ends when log time reaches this.
+    /// The lease expires when log time reaches this.
     pub end: Time,
 }
 
@@ -38,8 +38,8 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
-    /// The size of the watch events for the deletion of all these keys. When the lease ends, the keys are deleted at a
-    /// single revision.
+    /// The size of the watch events for the deletion of all these keys. When the lease expires or is revoked, the keys
+    /// are deleted at a single revision.
     deletion_bytes: usize,
     deletion_work: Work,
 }
@@ -70,7 +70,8 @@ impl Expiry {
     }
 }
 
-/// The leases that this process has seen begin and expire. They are no part of the state, so all counts are equal.
+/// The numbers of leases that this process has granted and expired, for metrics. They are not part of the replicated
+/// state, so any two values compare as equal.
 #[derive(Clone, Copy, Eq, Debug, Default)]
 pub(super) struct LeaseCounts {
     pub granted: u64,
@@ -96,12 +97,12 @@ impl Leases {
         lease
     }
 
-    /// The log time at which the next lease ends.
+    /// The log time at which the next lease expires.
     pub fn next_expiry(&self) -> Option<Time> {
         self.by_expiry.first().map(|(end, _)| *end)
     }
 
-    /// The lease that ends first, if it has expired at `log_time`.
+    /// The lease that expires first, if it has expired at `log_time`.
     pub fn next_expired(&self, log_time: Time) -> Option<LeaseId> {
         self.by_expiry.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
     }
@@ -202,14 +203,15 @@ impl Leases {
         self.check.replace(&lease, before, after);
     }
 
-    /// Bypasses the hashes, for [`super::Store::flip_bit`].
-    pub fn pick(&mut self, choice: usize) -> Option<&mut Expiry> {
+    /// Mutable access to the expiry of lease number `choice`, modulo the number of leases. It bypasses the hashes, so
+    /// that [`super::Store::flip_bit`] can simulate memory corruption.
+    pub fn item_to_corrupt(&mut self, choice: usize) -> Option<&mut Expiry> {
         let position = choice.checked_rem(self.count())?;
         self.leases.values_mut().nth(position).map(|lease| &mut lease.expiry)
     }
 
     /// Moves a key from one lease to another, after the key was written or deleted. Either lease may be
-    /// [`LeaseId::NONE`], or may have ended.
+    /// [`LeaseId::NONE`], or may have been removed.
     pub fn move_key(&mut self, key: &Key, from: LeaseId, to: LeaseId) {
         if from == to {
             return;
@@ -290,7 +292,7 @@ impl Leases {
 
 impl Summed for Leases {
     fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
-        self.check.step((&self.leases, self.fingerprint), budget, |id, Lease { expiry, .. }| {
+        self.check.step(&self.leases, self.fingerprint, budget, |id, Lease { expiry, .. }| {
             self.by_expiry.contains(&(expiry.end, *id)).then(|| (expiry.hash(*id), 0))
         })
     }

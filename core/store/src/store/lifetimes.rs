@@ -1,14 +1,15 @@
-//! How requests affect the expiry of leases and tokens. The leader asks before it executes them.
+//! How requests affect the expiry of leases and tokens. The leader queries this before it executes the requests.
 
 use super::{Store, TTL_MAX, TTL_MIN};
 use crate::{Operation, auth::AuthRequest};
 use iosdb_core::{Nanos, Time};
 
 impl Store {
-    /// The shortest TTL that the request starts or renews, with `assumed` for a lease that is unknown.
+    /// The shortest TTL that the request starts or renews. A lease that the store does not know counts as having the
+    /// TTL `assumed`.
     #[inline]
     pub(super) fn ttl_of(&self, request: &[u8], assumed: Nanos) -> Option<Nanos> {
-        match Operation::with_ttl_of(request)? {
+        match Operation::decode_if_it_starts_a_ttl(request)? {
             Operation::Grant { ttl, .. } => Some(ttl.clamp(TTL_MIN, TTL_MAX)),
             Operation::Refresh { leases } => {
                 // The grant of an unknown lease may be in a batch that is not executed yet.
@@ -24,7 +25,7 @@ impl Store {
 
     /// The earliest expiry later than `after` among the leases that the request refreshes.
     pub(super) fn expiry_renewed_by(&self, request: &[u8], after: Time) -> Option<Time> {
-        let Operation::Refresh { leases } = Operation::with_ttl_of(request)? else { return None };
+        let Operation::Refresh { leases } = Operation::decode_if_it_starts_a_ttl(request)? else { return None };
         leases.into_iter().flatten().filter_map(|lease| self.leases.expiry(lease, after)).map(|expiry| expiry.end).min()
     }
 }

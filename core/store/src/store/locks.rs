@@ -57,7 +57,7 @@ impl Store {
     fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64, idle: Nanos) -> LeaseRow<'s> {
         // A lease that has expired keeps its keys until a batch in the log removes the lease.
         let expiry = self.leases.expiry(lease, self.log_time);
-        let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time + idle))).unwrap_or_default();
+        let (ttl, left) = expiry.map(|expiry| (expiry.ttl, expiry.end.since(self.log_time + idle))).unwrap_or_default();
         let pair = key.and_then(|key| Some(self.checked_pair(key, self.entries.get(key)?, SHOWN_VALUE_BYTES_MAX)));
         LeaseRow {
             lease,
@@ -65,7 +65,7 @@ impl Store {
             left,
             key_count,
             granted: self.lease_timestamp(lease),
-            pair: pair.map(|it| Pair { value: &it.value[..it.value.len().min(SHOWN_VALUE_BYTES_MAX)], ..it }),
+            pair: pair.map(|pair| Pair { value: &pair.value[..pair.value.len().min(SHOWN_VALUE_BYTES_MAX)], ..pair }),
             written: key.and_then(|key| self.key_timestamp(key)).unwrap_or(crate::ChangeTimestamp::UNKNOWN).time,
         }
     }

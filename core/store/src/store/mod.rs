@@ -32,7 +32,7 @@ pub use conversion::{Provenance, Record};
 pub use leases::{TTL_MAX, TTL_MIN};
 pub use scrub::MemoryPart;
 pub(crate) use snapshot::{is_change, is_head};
-pub(crate) use stream::point_in;
+pub(crate) use stream::stream_point_in;
 
 use crate::{
     List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
@@ -70,8 +70,8 @@ pub struct Limits {
     /// The maximum length of an encoded request with all its operations.
     pub request_bytes_max: usize,
     /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
-    /// requests that add data are refused, except within a [reserve for locks](quota).
-    /// Once the log has set the cluster's [`Capacity`], its quota replaces this one.
+    /// requests that add data are rejected, except within a [reserve for locks](quota). Once the log has set the
+    /// cluster's [`Capacity`], its quota replaces this one.
     pub quota_bytes: u64,
     /// How much compacted history stays in memory, for reads and watches that began before the compaction. Such a read
     /// fails only if more than this many bytes were written and compacted since the read began. If the cluster's
@@ -80,13 +80,15 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The highest configurable limits. Clients use these, because they do not know a member's actual limits.
+    /// The highest configurable limits: 10 MiB for a key or a value, and 10.5 MiB for a request. Clients use these,
+    /// because they do not know a member's actual limits.
     pub fn highest() -> Self {
         Self { key_bytes_max: 10 << 20, value_bytes_max: 10 << 20, request_bytes_max: 21 << 19, ..Self::default() }
     }
 }
 
-/// By default, keys, values and requests may be as large as in etcd.
+/// By default, keys, values and requests may be as large as in etcd: 1.5 MiB for a key or a value, and 2 MiB for a
+/// request.
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -249,16 +251,17 @@ impl Store {
         self.limits.compacted_bytes_max.min(self.history_bytes)
     }
 
-    /// Runs `act` with a meter of its own, and adds its work to that of the store.
+    /// Runs `measured` with a separate meter, and then adds its work to the store's meter.
     #[inline]
-    fn metered<T>(&self, act: impl FnOnce(&Meter) -> T) -> T {
+    fn metered<T>(&self, measured: impl FnOnce(&Meter) -> T) -> T {
         let meter = Meter::default();
-        let result = act(&meter);
+        let result = measured(&meter);
         self.meter.charge(meter.reading());
         result
     }
 
-    /// Whether a scan of the history that began at the reading `start` should end with its current revision.
+    /// Whether a scan of the history should stop after its current revision. The scan has visited `changes` changes,
+    /// and began when the meter read `start`.
     fn has_scanned_enough(&self, changes: usize, start: Work) -> bool {
         changes >= self.work_limits.scanned_changes
             || self.meter.reading().saturating_sub(start) > self.work_limits.request_work / 10
@@ -320,13 +323,13 @@ impl Store {
 }
 
 impl Service for Store {
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        self.timestamps.begin(at.caller);
-        self.execute(at, request, reply);
+    fn apply(&mut self, context: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        self.timestamps.begin(context.caller);
+        self.execute(context, request, reply);
     }
 
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        reply::write_reply_summary(reply, brief);
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>) {
+        reply::write_reply_summary(reply, summary);
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
@@ -425,9 +428,9 @@ impl Watchable for Store {
         }
     }
 
-    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+    fn events(&mut self, watch: &[u8], from: EventCursor, bytes_max: usize, events: &mut Vec<u8>) -> EventCursor {
         let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
-        self.collect_events(&watch, from, room, events)
+        self.collect_events(&watch, from, bytes_max, events)
     }
 
     fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
@@ -487,7 +490,8 @@ impl Costs for Store {
     }
 
     fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Nanos {
-        // The leader has cut the batch by its own state. In this state, every dry run may be long.
+        // The leader sized the batch according to its own state. In this member's state, every dry run may be
+        // expensive, so their total work is limited.
         let work_end = self.meter.reading() + cost::DRY_RUN_WORK_MAX;
         let requests = requests.take_while(|_| self.meter.reading() < work_end);
         let times = requests.map(|(caller, request)| self.request_time(caller, request).0);
@@ -556,15 +560,15 @@ impl Timed for Store {
         self.set_time(time, stepped_after);
     }
 
-    fn advance(&mut self, at: &ApplyContext) {
-        self.log_time = at.log_time;
+    fn advance(&mut self, context: &ApplyContext) {
+        self.log_time = context.log_time;
         self.expire_leases();
-        self.users.expire_tokens(at.log_time);
+        self.users.expire_tokens(context.log_time);
     }
 
     fn next_expiry(&self) -> Option<Time> {
-        // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
-        // number of leases.
+        // A lease that has already expired may have to wait for the next batch, because one batch removes only a
+        // limited number of leases.
         Time::earlier(self.leases.next_expiry(), self.users.next_expiry()).map(|end| end.max(self.log_time))
     }
 

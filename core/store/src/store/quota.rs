@@ -6,7 +6,7 @@
 //! - those that add at most [`SLACK_BYTES`] bytes, which is too little for a new key;
 //! - those that add leases, or short keys with a lease, as long as all such leases and keys fit into a separate
 //!   allowance, the reserve. The rest of the state does not count against the reserve, because concurrent writes can
-//!   push the state far over the quota, and would then leave no room for locks.
+//!   push the state far over the quota, and would then leave no capacity for locks.
 //!
 //! A request is checked against the state at admission, but may be executed on a different state. The
 //! [ceiling](super::capacity) bounds the growth that results.
@@ -34,11 +34,11 @@ struct Growth {
 }
 
 impl Store {
-    /// Refuses a request that would grow the state too much. Must be called only while the store is over its quota.
+    /// Rejects a request that would grow the state too much. Must be called only while the store is over its quota.
     pub(super) fn check_growth(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let quota = self.quota_bytes();
         let mut growth = Growth::default();
-        // No fair queue has ordered this request yet, so it gets little work.
+        // This request has not passed a fair queue yet, so the estimate may use only a tenth of the usual work.
         let limits = WorkLimits { request_work: self.work_limits.request_work / 10, ..self.work_limits };
         self.metered(|meter| {
             self.estimate_growth(operations, &mut growth, &mut Writer::new(&mut Vec::new(), &limits, meter))
@@ -89,7 +89,7 @@ impl Store {
         }
     }
 
-    /// Refuses operations that an active alarm forbids, by the rules of etcd.
+    /// Rejects operations that an active alarm forbids, by the rules of etcd.
     pub(super) fn check_alarms(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let mut kinds = self.alarms.iter().map(|alarm| alarm.kind);
         kinds.find(|kind| forbids(*kind, operations)).map_or(Ok(()), |kind| Err(RequestError::Alarm(kind)))

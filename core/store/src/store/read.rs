@@ -19,7 +19,8 @@ use iosdb_core::{
 
 /// Scanning this many changes takes about as long as visiting one key.
 const CHANGES_PER_VISIT: u64 = 8;
-/// Examining an entry in a scan that no page ends: for a condition, or in a write. Such long scans miss the caches.
+/// The work of examining an entry in a scan that cannot be paginated: for a condition, or in a request that writes.
+/// Such scans can be long, so they miss the CPU caches.
 const EXAMINE_WORK: Work = 2 * work::VISIT;
 
 /// Whether a result may be paginated.
@@ -90,7 +91,9 @@ impl Store {
                 Ok(())
             }
             Operation::Changes(query) => self.read_changes(&query, writer),
-            Operation::RevisionAt { time } => self.revision_at(time).map(|it| writer.number(it.0.cast_signed())),
+            Operation::RevisionAt { time } => {
+                self.revision_at(time).map(|revision| writer.number(revision.0.cast_signed()))
+            }
             _ => Err(ExecutionError::Malformed),
         }
     }
@@ -119,7 +122,7 @@ impl Store {
             writer.meter.charge(condition_work);
             if let Target::Value(expected) = compare.target {
                 writer.meter.charge(work::comparing(expected.len().min(entry.value.len())));
-                self.check_use(key.as_slice(), entry, expected.len());
+                self.verify_entry(key.as_slice(), entry, expected.len());
             }
             if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
@@ -258,13 +261,16 @@ impl Store {
         }
         writer.meter.charge(pass_work * Work::from(entries.len().max(1).ilog2()));
         writer.check_work()?;
-        // A single value is compared with nothing, and has not paid for a check.
+        // Verify the hashes of the compared values. A single value is not compared with anything, so no work was
+        // charged that would cover its verification.
         if range.order.by == SortBy::Value && entries.len() > 1 {
-            entries.iter().for_each(|(key, entry)| self.check_use(key.as_slice(), entry, usize::MAX));
+            entries.iter().for_each(|(key, entry)| self.verify_entry(key.as_slice(), entry, usize::MAX));
         }
         // The sort is stable, so ties stay in ascending order of their keys, even in a descending sort.
-        let Order { by, descending } = range.order;
-        entries.sort_by(|one, other| if descending { compare_by(by, other, one) } else { compare_by(by, one, other) });
+        let Order { by: sort_by, descending } = range.order;
+        entries.sort_by(
+            |left, right| if descending { compare_by(sort_by, right, left) } else { compare_by(sort_by, left, right) },
+        );
         let mut found = writer.pairs(false);
         for (key, entry) in entries.iter().take(range.limit as usize) {
             if range.part == Part::Count {
@@ -285,8 +291,8 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let value: &[u8] = if part == Part::Keys { b"" } else { &entry.value };
         found.push(crate::Pair { value, ..entry.pair(key.as_slice()) })?;
-        // Only a value that fits into the reply has paid for its check.
-        self.check_use(key.as_slice(), entry, value.len());
+        // Verify the value's hash only now, because work is charged only for a value that fits into the reply.
+        self.verify_entry(key.as_slice(), entry, value.len());
         Ok(())
     }
 
@@ -320,7 +326,7 @@ impl Store {
         let history = &self.history;
         let from = Key::new(keys.first());
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
-        // A key that was deleted before the view is absent in it.
+        // A key that was deleted before the view is absent in it, so only later deletions matter.
         let first_deletion = (view.revision < history.latest()).then(|| history.first_at(view.revision.next()));
         let mut deleted_keys = first_deletion.map(|first| history.deleted_keys(&from, first).peekable());
         let entry_in_view = move |latest| {
@@ -329,8 +335,8 @@ impl Store {
         };
         core::iter::from_fn(move || {
             let is_current_key_next = match (current.peek(), deleted_keys.as_mut().and_then(|keys| keys.peek())) {
-                (Some((one, _)), Some((other, _))) => one < other,
-                (one, _) => one.is_some(),
+                (Some((current_key, _)), Some((deleted_key, _))) => current_key < deleted_key,
+                (current_head, _) => current_head.is_some(),
             };
             if !is_current_key_next {
                 let (key, latest) = deleted_keys.as_mut()?.next().filter(|(key, _)| keys.contains(key.as_slice()))?;
@@ -348,15 +354,15 @@ fn passes_filters(range: &Range<'_>, metadata: &Metadata) -> bool {
     within(range.modified, metadata.modified) && within(range.created, metadata.created)
 }
 
-fn compare_by(by: SortBy, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
-    let a = &one.metadata;
-    let b = &other.metadata;
-    match by {
-        SortBy::Key => one_key.cmp(other_key),
-        SortBy::Version => a.version.cmp(&b.version),
-        SortBy::Created => a.created.cmp(&b.created),
-        SortBy::Modified => a.modified.cmp(&b.modified),
-        SortBy::Value => one.value.cmp(&other.value),
+fn compare_by(sort_by: SortBy, (left_key, left): &(&Key, &Entry), (right_key, right): &(&Key, &Entry)) -> Ordering {
+    let left_metadata = &left.metadata;
+    let right_metadata = &right.metadata;
+    match sort_by {
+        SortBy::Key => left_key.cmp(right_key),
+        SortBy::Version => left_metadata.version.cmp(&right_metadata.version),
+        SortBy::Created => left_metadata.created.cmp(&right_metadata.created),
+        SortBy::Modified => left_metadata.modified.cmp(&right_metadata.modified),
+        SortBy::Value => left.value.cmp(&right.value),
     }
 }
 

@@ -55,8 +55,8 @@ impl Store {
             self.timestamps.set_grant(lease, grant);
             for key in self.leases.remove(old).unwrap_or_default() {
                 let entry = self.entries.get(key.as_slice()).expect("an attached key exists");
-                // The new hash would vouch for a damaged entry.
-                self.check_use(key.as_slice(), entry, usize::MAX);
+                // Verify the entry first, because computing a new hash would hide any corruption.
+                self.verify_entry(key.as_slice(), entry, usize::MAX);
                 let Entry { value, metadata, change, timestamp, .. } = entry.clone();
                 self.replace(
                     &key,

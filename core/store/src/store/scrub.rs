@@ -1,10 +1,11 @@
 //! Checks of the store's memory against its hashes.
 //!
-//! An entry has its own hash. Changes, leases and the rows of tables have only the sum of their hashes. A damaged row
-//! leaves that sum wrong even after it is removed, because the removal subtracts another hash than was added.
+//! An entry has its own hash. Changes, leases and the rows of tables have only the sum of their hashes. A corrupted row
+//! leaves that sum wrong even after it is removed, because the removal subtracts a different hash than was added.
 //!
-//! There are three checks: of an entry whose value is used, of all that goes into a snapshot, and of everything in the
-//! background. None of them changes the replicated state or charges the meter.
+//! There are three checks. An entry is checked when a request uses its value. All data is checked when it goes into a
+//! snapshot. A background *scrub* checks everything, a little at a time. None of the checks changes the replicated
+//! state or charges the work meter.
 
 use super::{Entry, Store, key::Key};
 use crate::Pair;
@@ -16,15 +17,18 @@ use iosdb_core::{
     work::{self, Work},
 };
 
-/// A request pays only for the part of a value that it uses. If more than this is unused, the value is not checked.
+/// A request is charged only for the part of a value that it uses. If more than this many bytes are unused, the value
+/// is not checked, because hashing it would be uncharged work.
 const UNUSED_BYTES_MAX: usize = 256;
 
-/// The progress and the result of the checks. They are not part of the state, so all are equal.
+/// The progress and the result of the checks. They are not part of the replicated state, so any two values compare as
+/// equal.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// How many of [`Store::summed`] this pass has finished. The entries follow them.
+    /// How many of the collections in [`Store::summed_collections`] this pass has finished. The entries come last.
     finished: usize,
-    /// The entries in the slots below this one are still to check. A removal only moves an entry down, so none escapes.
+    /// The entries in the slots below this one have yet to be checked. A removal moves an entry only to a lower slot,
+    /// so no entry escapes the check.
     slots_left: Option<usize>,
     /// Atomic because reads set it, and the store must stay `Sync`.
     is_corrupt: AtomicBool,
@@ -32,7 +36,7 @@ pub(super) struct Checks {
 
 impl Checks {
     #[inline]
-    pub fn require(&self, is_intact: bool) {
+    pub fn record_result(&self, is_intact: bool) {
         if !is_intact {
             self.is_corrupt.store(true, Relaxed);
         }
@@ -60,18 +64,21 @@ impl Eq for Checks {}
 
 /// A collection that keeps the sum of its rows' hashes.
 pub(super) trait Summed {
+    /// Continues to verify the rows, and subtracts the work done from `budget`.
     fn scrub(&mut self, budget: &mut Work) -> Scrubbed;
 
-    /// The sum when the snapshot began, minus the hashes of the rows that it has taken.
+    /// The sum when the snapshot began, minus the hashes of the rows that were written to the snapshot. It must be 0 at
+    /// the end of the snapshot.
     fn unwritten_sum(&self) -> u64;
 }
 
-/// Compares the rows of a map with the sum of their hashes. Like [`Checks`], all are equal.
+/// Compares the rows of a map with the sum of their hashes. As with [`Checks`], any two values compare as equal.
 #[derive(Clone, Debug)]
 pub(super) struct SumCheck<K> {
     sweep: Sweep<K>,
-    /// What the rows ahead of the sweep must add up to.
+    /// The expected sum of the hashes of the rows that the sweep has yet to visit.
     ahead: u64,
+    /// See [`Summed::unwritten_sum`].
     pub unwritten: u64,
 }
 
@@ -97,10 +104,12 @@ impl<K: Ord + Clone> SumCheck<K> {
         }
     }
 
-    /// `measure` returns the hash and the bytes of a row, or `None` if the row is corrupt.
+    /// Continues the check of `rows`, whose hashes must add up to `sum`. `measure` returns the hash and the size in
+    /// bytes of a row, or `None` if the row is corrupt.
     pub fn step<V>(
         &mut self,
-        (rows, sum): (&BTreeMap<K, V>, u64),
+        rows: &BTreeMap<K, V>,
+        sum: u64,
         budget: &mut Work,
         measure: impl Fn(&K, &V) -> Option<(u64, usize)>,
     ) -> Scrubbed {
@@ -117,19 +126,21 @@ impl<K: Ord + Clone> SumCheck<K> {
 }
 
 impl Store {
-    /// Checks an entry of whose value a request uses the first `used_bytes`.
+    /// Verifies the hash of an entry. The request uses the first `used_bytes` of the entry's value.
     #[inline]
-    pub(super) fn check_use(&self, key: &[u8], entry: &Entry, used_bytes: usize) {
-        self.checks.require(entry.value.len().saturating_sub(used_bytes) > UNUSED_BYTES_MAX || entry.is_intact(key));
+    pub(super) fn verify_entry(&self, key: &[u8], entry: &Entry, used_bytes: usize) {
+        self.checks
+            .record_result(entry.value.len().saturating_sub(used_bytes) > UNUSED_BYTES_MAX || entry.is_intact(key));
     }
 
     #[inline]
     pub(super) fn checked_pair<'a>(&self, key: &'a [u8], entry: &'a Entry, used_bytes: usize) -> Pair<'a> {
-        self.check_use(key, entry, used_bytes);
+        self.verify_entry(key, entry, used_bytes);
         entry.pair(key)
     }
 
-    pub(super) fn summed(&mut self) -> impl Iterator<Item = &mut dyn Summed> {
+    /// All collections that keep a sum of hashes.
+    pub(super) fn summed_collections(&mut self) -> impl Iterator<Item = &mut dyn Summed> {
         let own: [&mut dyn Summed; 3] = [&mut self.leases, self.stream.table(), &mut self.history];
         self.users.tables().into_iter().chain(self.timestamps.tables()).chain(own)
     }
@@ -137,7 +148,7 @@ impl Store {
     pub(super) fn scrub_next(&mut self, budget: &mut Work) -> Scrubbed {
         loop {
             let finished = self.checks.finished;
-            let scrubbed = self.summed().nth(finished).map(|rows| rows.scrub(budget));
+            let scrubbed = self.summed_collections().nth(finished).map(|rows| rows.scrub(budget));
             match scrubbed {
                 Some(Scrubbed::Intact) => self.checks.finished += 1,
                 Some(other) => return other,
@@ -165,24 +176,27 @@ impl Store {
         Scrubbed::Intact
     }
 
-    /// Flips a bit, as faulty memory does. Only for the simulator, which has no other way in safe Rust. `choice`
-    /// selects the row. Returns false if there is none.
+    /// Flips a bit, as faulty memory does. This is only for the simulator, which has no other way to corrupt memory in
+    /// safe Rust. `choice` selects the row. Returns false if there is no suitable row.
     #[doc(hidden)]
     pub fn flip_bit(&mut self, part: MemoryPart, choice: usize) -> bool {
-        // Values are short, so that every use notices the damage, and intact, so that no flip undoes another.
+        // Only a short value is corrupted, so that every use detects the corruption. It must also be intact, so that no
+        // flip undoes an earlier one.
         let flip = |key: &Key, entry: &mut Entry| {
-            let is_fit = (1..=UNUSED_BYTES_MAX).contains(&entry.value.len()) && entry.is_intact(key.as_slice());
-            is_fit.then(|| Arc::make_mut(&mut entry.value)[0] ^= 1)
+            let is_suitable = (1..=UNUSED_BYTES_MAX).contains(&entry.value.len()) && entry.is_intact(key.as_slice());
+            is_suitable.then(|| Arc::make_mut(&mut entry.value)[0] ^= 1)
         };
         let flipped = match part {
-            MemoryPart::Value => self.entries.pick(choice).and_then(|(key, entry)| flip(key, entry)),
-            MemoryPart::PastValue => self.history.pick(choice).and_then(|it| flip(&it.key, it.before.as_mut()?)),
-            MemoryPart::Key => self.entries.pick(choice).map(|(key, _)| {
+            MemoryPart::Value => self.entries.item_to_corrupt(choice).and_then(|(key, entry)| flip(key, entry)),
+            MemoryPart::PastValue => {
+                self.history.item_to_corrupt(choice).and_then(|change| flip(&change.key, change.before.as_mut()?))
+            }
+            MemoryPart::Key => self.entries.item_to_corrupt(choice).map(|(key, _)| {
                 *key = Key::new(&key.as_slice().iter().map(|byte| byte ^ 1).collect::<alloc::vec::Vec<_>>());
             }),
-            MemoryPart::Change => self.history.pick(choice).map(|change| change.timestamp.0[2] ^= 1),
-            MemoryPart::Lease => self.leases.pick(choice).map(|expiry| expiry.ttl.0 ^= 1),
-            MemoryPart::User => self.users.pick_version(choice).map(|version| *version ^= 1),
+            MemoryPart::Change => self.history.item_to_corrupt(choice).map(|change| change.timestamp.0[2] ^= 1),
+            MemoryPart::Lease => self.leases.item_to_corrupt(choice).map(|expiry| expiry.ttl.0 ^= 1),
+            MemoryPart::User => self.users.version_to_corrupt(choice).map(|version| *version ^= 1),
             MemoryPart::Counter => {
                 self.leases.id_counter ^= 1;
                 Some(())
@@ -192,7 +206,7 @@ impl Store {
     }
 }
 
-/// What [`Store::flip_bit`] damages.
+/// The part of the store that [`Store::flip_bit`] corrupts.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemoryPart {

@@ -79,8 +79,8 @@ impl Store {
 }
 
 impl<'s> Tally<'s> {
-    /// Counts a key or a change in its row. Returns false if the page has no room for it. The first key or change of a
-    /// page always fits.
+    /// Counts a key or a change in its row. Returns false if the page is full. The first key or change of a page always
+    /// fits.
     fn add(&mut self, key: &'s [u8], value_bytes: usize) -> bool {
         let is_first = self.visits == 0;
         self.visits += 2 + key.len() / KEY_BYTES_PER_VISIT;
@@ -90,8 +90,8 @@ impl<'s> Tally<'s> {
         let Some((name, is_prefix)) = self.name_of_row(key) else { return true };
         let Some(row) = self.row(name, is_prefix) else { return false };
         let bytes = (key.len() + value_bytes) as u64;
-        row.count = row.count + 1;
-        row.bytes = row.bytes + bytes;
+        row.count += 1;
+        row.bytes += bytes;
         let is_among_largest = self.largest.get(LARGEST_KEYS_MAX - 1).is_none_or(|last| last.bytes < bytes);
         if is_among_largest && !matches!(self.query.measure, Measure::History { .. }) {
             let rank = self.largest.partition_point(|other| other.bytes >= bytes);
@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn a_search_finds_what_the_standard_library_finds() {
-        let word = |number: u32| format!("{number:b}")[1..].replace('0', "a").replace('1', "B");
-        for key in (1..512).map(word) {
-            for text in (1..64).map(word) {
+        let text_of = |number: u32| format!("{number:b}")[1..].replace('0', "a").replace('1', "B");
+        for key in (1..512).map(text_of) {
+            for text in (1..64).map(text_of) {
                 let is_found = Search::new(text.to_uppercase().as_bytes()).is_in(key.as_bytes());
                 assert_eq!(is_found, key.contains(&text), "{text} in {key}");
             }

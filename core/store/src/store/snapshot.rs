@@ -4,13 +4,13 @@
 //! head    00  revision  log time  compacted revision  position of the first change  next lease id  alarm...
 //! stream  30 and 31, if there ever was a request about backups: see [`super::stream`]
 //! users   40 to 47, if there ever was a user or role: see [`super::users`]
-//! stamps  20 to 22: the clock, the authors, and the stamps of leases
+//! times   20 to 22: the clock, the authors, and the timestamps of leases
 //! lease   01  id  ttl  end                                                                  in the order of ids
-//! entry   02  key  created  modified  version  lease  change  stamp  value                in the order of keys
-//! change  03  revision  is_deletion u8  stamp  key  existed u8  [previous entry, without its key]   oldest first
+//! entry   02  key  created  modified  version  lease  change  time  value                 in the order of keys
+//! change  03  revision  is_deletion u8  time  key  existed u8  [previous entry, without its key]    oldest first
 //! ```
 //! Each line describes a kind of part. The numbers after the name are the part's tag bytes, in hexadecimal. Fields in
-//! brackets are optional. A *stamp* is the time of day and the author of a change.
+//! brackets are optional. A `time` is a timestamp: the time and the author of a change.
 //!
 //! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
 //! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
@@ -43,6 +43,7 @@ const CHANGE: u8 = 3;
 
 /// Whether a snapshot part has the form of the head, which is the first part that the store writes.
 pub(crate) fn is_head(part: &[u8]) -> bool {
+    // The head consists of a tag, five 64-bit numbers, and alarms of 9 bytes each.
     let has_length = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
     part.first() == Some(&HEAD) && has_length
 }
@@ -58,7 +59,7 @@ pub(super) struct SnapshotProgress {
     /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
-    /// The sum of the hashes of the entries that are still to write.
+    /// The sum of the hashes of the entries that have yet to be written.
     unwritten_sum: u64,
     stage: SnapshotStage,
 }
@@ -74,9 +75,9 @@ impl Store {
     pub(super) fn begin_snapshot(&mut self) {
         self.leases.snapshot_begin();
         self.history.snapshot_begin();
-        self.users.capture(true);
-        self.stream.capture(Some(self.stream_end()));
-        self.timestamps.capture(true);
+        self.users.set_capturing(true);
+        self.stream.set_capturing(Some(self.stream_end()));
+        self.timestamps.set_capturing(true);
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
@@ -114,7 +115,7 @@ impl Store {
             SnapshotStage::Entries => {
                 let first = |from: Bound<&Key>| self.entries.range(from).next();
                 let take = |key: &Key, entry: &Entry| {
-                    self.checks.require(entry.is_intact(key.as_slice()));
+                    self.checks.record_result(entry.is_intact(key.as_slice()));
                     snapshot_progress.unwritten_sum = snapshot_progress.unwritten_sum.wrapping_sub(entry.hash);
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
@@ -124,13 +125,13 @@ impl Store {
             }
             SnapshotStage::Changes => {
                 let captured = self.history.snapshot_next(|change| {
-                    self.checks.require(change.has_intact_entry());
+                    self.checks.record_result(change.has_intact_entry());
                     encode_change(part, change);
                 });
                 if captured == Captured::End {
-                    let adds_up =
-                        snapshot_progress.unwritten_sum == 0 && self.summed().all(|it| it.unwritten_sum() == 0);
-                    self.checks.require(adds_up);
+                    let sums_match = snapshot_progress.unwritten_sum == 0
+                        && self.summed_collections().all(|collection| collection.unwritten_sum() == 0);
+                    self.checks.record_result(sums_match);
                     self.end_snapshot();
                 }
                 return captured;
@@ -147,9 +148,9 @@ impl Store {
         self.snapshot_progress = None;
         self.leases.snapshot_end();
         self.history.snapshot_end();
-        self.users.capture(false);
-        self.stream.capture(None);
-        self.timestamps.capture(false);
+        self.users.set_capturing(false);
+        self.stream.set_capturing(None);
+        self.timestamps.set_capturing(false);
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -220,7 +221,7 @@ impl Store {
     }
 }
 
-/// Encodes all of an entry except its key: the metadata, the history position, the stamp and the value.
+/// Encodes all of an entry except its key: the metadata, the history position, the timestamp and the value.
 fn encode_entry(part: &mut Vec<u8>, entry: &Entry) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);

@@ -74,13 +74,14 @@ fn decode_state(part: &mut Cursor<'_>) -> Option<(Point, State)> {
 }
 
 /// The point of the stream at which a snapshot was taken, if this `part` of the snapshot records it.
-pub(crate) fn point_in(part: &[u8]) -> Option<Point> {
+pub(crate) fn stream_point_in(part: &[u8]) -> Option<Point> {
     let (point, state) = decode_state(&mut Cursor::new(part.strip_prefix(&[STATE])?))?;
     state.first.and(Some(point))
 }
 
 impl Stream {
-    /// Both times get the current `shift`, so that a step of the clocks changes no age.
+    /// The time and the deadline of the last backup, as times of day. Both are converted with the current `shift`, so
+    /// that a step of the clocks does not change the age of the backup.
     pub fn last_backup(&self, shift: i64) -> Option<LastBackup> {
         let LastBackup { time, overdue_at } = self.state.last_backup?;
         Some(LastBackup { time: time.shifted(shift), overdue_at: overdue_at.map(|time| time.shifted(shift)) })
@@ -88,7 +89,7 @@ impl Stream {
 
     /// The stream of a restored cluster. It has no backup yet, and inherits the deadline for the next one.
     pub fn restored(&self) -> Self {
-        let last_backup = self.state.last_backup.map(|it| LastBackup { time: UnixTime::UNKNOWN, ..it });
+        let last_backup = self.state.last_backup.map(|backup| LastBackup { time: UnixTime::UNKNOWN, ..backup });
         Self { state: State { last_backup, ancestors: self.state.ancestors, ..State::default() }, ..Self::default() }
     }
 
@@ -97,7 +98,8 @@ impl Stream {
         if self.state == State::default() {
             return hash;
         }
-        let [time, overdue_at] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
+        let [time, overdue_at] =
+            last_backup.map_or([0; 2], |backup| [backup.time.0, backup.overdue_at.map_or(0, |time| time.0)]);
         let hash =
             ancestors.iter().flatten().fold(hash, |hash, id| hash_words([hash, id.0 as u64, (id.0 >> 64) as u64]));
         hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
@@ -108,9 +110,9 @@ impl Stream {
     }
 
     /// Starts a snapshot at `point`. With `None`, aborts the snapshot in progress.
-    pub fn capture(&mut self, point: Option<Point>) {
+    pub fn set_capturing(&mut self, point: Option<Point>) {
         self.captured = point.zip(Some(self.state).filter(|state| *state != State::default()));
-        self.rows.capture(point.is_some());
+        self.rows.set_capturing(point.is_some());
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -164,7 +166,7 @@ impl Store {
 
     /// Appends a change to the stream. The change must be final, because a row cannot be rolled back. `revision` is the
     /// store's revision after the current request.
-    pub(super) fn record(&mut self, change: StreamChange<'_>, revision: Revision) {
+    pub(super) fn record_in_stream(&mut self, change: StreamChange<'_>, revision: Revision) {
         if self.stream.state.first.is_none() {
             return;
         }
@@ -224,7 +226,7 @@ impl Store {
         }
         let previous = position.checked_sub(1)?;
         let rows_before = match rows.range(previous..).next() {
-            Some((at, row)) if *at == previous => return Some(row.time),
+            Some((row_position, row)) if *row_position == previous => return Some(row.time),
             later => later.map_or(state.next_row, |(_, row)| row.number),
         };
         let mut changes = self.history.range(Position(previous.checked_sub(rows_before)?)..self.history.end());
@@ -232,7 +234,7 @@ impl Store {
     }
 
     /// Writes the page of the stream that begins at position `first`. Compacted changes are served while they are in
-    /// memory, so a compaction causes no gap for an archive follower (the client that reads the stream) that keeps up.
+    /// memory, so a compaction causes no gap for an archive writer (the client that reads the stream) that keeps up.
     pub(super) fn read_stream(
         &self,
         first: u64,
@@ -257,7 +259,7 @@ impl Store {
         for (count, position) in (first..end.position).enumerate() {
             let is_full =
                 count >= self.work_limits.scanned_changes || records.bytes.len() >= self.work_limits.reply_bytes;
-            if let Some((_, row)) = rows.next_if(|(at, _)| **at == position) {
+            if let Some((_, row)) = rows.next_if(|(row_position, _)| **row_position == position) {
                 if is_full {
                     end = self.point(position, row.time, row.revision_before);
                     break;
@@ -266,7 +268,7 @@ impl Store {
                 records.bytes.extend_from_slice(&row.bytes);
                 continue;
             }
-            let (at, change) = changes.next().ok_or_else(compacted)?;
+            let (history_position, change) = changes.next().ok_or_else(compacted)?;
             let revision = change.revision;
             let time = change.timestamp.time();
             if is_full {
@@ -281,7 +283,7 @@ impl Store {
                 self.timestamps.authors.get_row(author).encode(&mut records.bytes);
             }
             let crate::Pair { key, value, metadata: Metadata { lease, .. } } =
-                self.event(&watch_all, at, change, usize::MAX).pair;
+                self.event(&watch_all, history_position, change, usize::MAX).pair;
             let change =
                 if change.is_deletion { StreamChange::Delete { key } } else { StreamChange::Put { key, value, lease } };
             change.encode(&mut records.bytes);
@@ -307,9 +309,10 @@ impl Store {
     }
 
     /// Applies an archived change. Returns `None` if the change cannot have happened in this state. Log time stands
-    /// still during a replay, so no lease expires: a lease ends only by an `EndLease` record.
+    /// still during a replay, so no lease expires: only an `EndLease` record removes a lease.
     pub(crate) fn replay(&mut self, record: &Record<'_>, keeps_history: bool) -> Option<()> {
-        let revision = Some(record.revision).filter(|it| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&it.0))?;
+        let revision =
+            Some(record.revision).filter(|revision| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&revision.0))?;
         let shift = if let StreamChange::Step { shift } = record.change { shift } else { self.calendar().shift() };
         self.timestamps.calendar.advance(record.timestamp.time, shift);
         self.timestamps.begin_as(record.timestamp);
@@ -318,7 +321,8 @@ impl Store {
         match record.change {
             StreamChange::Put { lease, .. } if lease != LeaseId::NONE && !self.leases.exists(lease) => return None,
             StreamChange::Put { key, value, lease } => {
-                let (created, version) = self.get(key).map_or((revision, 0), |(_, it)| (it.created, it.version));
+                let (created, version) =
+                    self.get(key).map_or((revision, 0), |(_, metadata)| (metadata.created, metadata.version));
                 let metadata = Metadata { created, modified: revision, version: version + 1, lease };
                 let entry = Entry::new(xxh3_64(key), value.into(), metadata, start, timestamp);
                 let key = Key::new(key);
@@ -345,13 +349,13 @@ impl Store {
                 self.timestamps.set_grant(lease, None);
             }
             StreamChange::Auth(request) => {
-                let at = ApplyContext {
+                let context = ApplyContext {
                     index: Index::ZERO,
                     position: 0,
                     log_time: self.log_time,
                     caller: CallerRef::default(),
                 };
-                self.users.execute(request, &at).ok()?;
+                self.users.execute(request, &context).ok()?;
                 self.count_new_quotas();
             }
             StreamChange::RaiseRevision | StreamChange::Step { .. } => {}
@@ -359,7 +363,7 @@ impl Store {
         self.revision = revision;
         let configured_history_bytes = self.history_bytes;
         self.history_bytes = if keeps_history { configured_history_bytes } else { 0 };
-        self.end_changes(start, revision, self.history.bytes());
+        self.finish_changes(start, revision, self.history.bytes());
         self.history_bytes = configured_history_bytes;
         Some(())
     }

@@ -49,13 +49,13 @@ where
         }
         if let Some((hash, bytes)) = before.as_ref().map(|value| Self::measure(&key, value)) {
             self.hash = self.hash.wrapping_sub(hash);
-            self.bytes = self.bytes - bytes;
+            self.bytes -= bytes;
             self.check.replace(&key, hash, 0);
         }
         if let Some(value) = value {
             let (hash, bytes) = Self::measure(&key, &value);
             self.hash = self.hash.wrapping_add(hash);
-            self.bytes = self.bytes + bytes;
+            self.bytes += bytes;
             self.check.replace(&key, 0, hash);
             self.rows.insert(key, value);
         }
@@ -70,7 +70,7 @@ where
 
     /// If `should_start` is true, starts a [`Capture`], so that a snapshot sees the rows as they are now. Otherwise,
     /// aborts the capture in progress. An empty table needs no capture.
-    pub fn capture(&mut self, should_start: bool) {
+    pub fn set_capturing(&mut self, should_start: bool) {
         self.capture = (should_start && !self.rows.is_empty()).then(Capture::begin);
         self.check.unwritten = self.hash;
     }
@@ -92,8 +92,9 @@ where
         from_bytes(row).filter(|(key, _)| self.rows.last_key_value().is_none_or(|(last, _)| last < key))
     }
 
-    /// Bypasses the hashes, for [`super::Store::flip_bit`].
-    pub fn pick(&mut self, choice: usize) -> Option<&mut V> {
+    /// Mutable access to row number `choice`, modulo the number of rows. It bypasses the hashes, so that
+    /// [`super::Store::flip_bit`] can simulate memory corruption.
+    pub fn item_to_corrupt(&mut self, choice: usize) -> Option<&mut V> {
         let position = choice.checked_rem(self.rows.len())?;
         self.rows.values_mut().nth(position)
     }
@@ -112,7 +113,7 @@ where
     V: Clone + Serialize + DeserializeOwned,
 {
     fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
-        self.check.step((&self.rows, self.hash), budget, |key, value| Some(Self::measure(key, value)))
+        self.check.step(&self.rows, self.hash, budget, |key, value| Some(Self::measure(key, value)))
     }
 
     fn unwritten_sum(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Stamps: the time of day and the author of each entry, change and lease. Stamps are part of the replicated state.
+//! Timestamps: the time and the author of each entry, change and lease. They are part of the replicated state.
 //!
 //! Until the store has executed a batch that carries a time of day, times and authors are unknown.
 
@@ -62,13 +62,13 @@ impl PackedTimestamp {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timestamps {
     pub calendar: Calendar,
-    /// The store's revision when this cluster began to record stamps.
+    /// The store's revision when this cluster began to record timestamps.
     pub first_revision: Revision,
     pub authors: Authors,
     authors_max: usize,
     /// Who has granted each lease, and when.
     grants: Table<u64, PackedTimestamp, GRANT>,
-    /// The stamp of the request that is being executed.
+    /// The timestamp of the request that is being executed.
     current: PackedTimestamp,
     /// The part [`CLOCK`] as it was when the current snapshot started. `None` once it is written to the snapshot.
     captured_clock: Option<Vec<u8>>,
@@ -108,7 +108,7 @@ impl Timestamps {
         }
     }
 
-    /// Sets the stamp of the changes that follow. Its steady time is capped at that of the last batch.
+    /// Sets the timestamp of the changes that follow. Its steady time is capped at that of the last batch.
     pub fn begin_as(&mut self, ChangeTimestamp { time, author }: ChangeTimestamp<'_>) {
         let author = match author {
             _ if !self.now().is_known() => authors::UNKNOWN,
@@ -123,8 +123,8 @@ impl Timestamps {
         self.current
     }
 
-    /// Unpacks a stamp and looks up its author. The stamp must not come from a compacted change, because the id of that
-    /// change's author may have been reused.
+    /// Unpacks a timestamp and looks up its author. The timestamp must not come from a compacted change, because the id
+    /// of that change's author may have been reused.
     pub fn unpack(&self, timestamp: PackedTimestamp) -> ChangeTimestamp<'_> {
         ChangeTimestamp {
             time: self.calendar.time_of_day(timestamp.time()),
@@ -132,7 +132,7 @@ impl Timestamps {
         }
     }
 
-    /// Sets or removes the stamp of a lease. Returns the previous one.
+    /// Sets or removes the timestamp of a lease's grant. Returns the previous one.
     pub fn set_grant(&mut self, lease: LeaseId, timestamp: Option<PackedTimestamp>) -> Option<PackedTimestamp> {
         let timestamp = timestamp.filter(|timestamp| timestamp.time().is_known());
         timestamp.into_iter().for_each(|timestamp| self.authors.count(timestamp.author(), 1, Revision(0)));
@@ -162,10 +162,10 @@ impl Timestamps {
     }
 
     /// Starts a snapshot if `should_start` is true. Otherwise aborts the snapshot in progress.
-    pub fn capture(&mut self, should_start: bool) {
+    pub fn set_capturing(&mut self, should_start: bool) {
         self.captured_clock = should_start.then(|| self.clock_part());
-        self.authors.names.capture(should_start);
-        self.grants.capture(should_start);
+        self.authors.names.set_capturing(should_start);
+        self.grants.set_capturing(should_start);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -196,7 +196,7 @@ impl Timestamps {
         }
     }
 
-    /// Decodes the stamp of an entry or a change.
+    /// Decodes the timestamp of an entry or a change.
     pub fn decode(&self, part: &mut Cursor<'_>) -> Option<PackedTimestamp> {
         part.array().map(PackedTimestamp).filter(|timestamp| self.authors.exists(timestamp.author()))
     }
@@ -218,12 +218,12 @@ impl Store {
         let shift = calendar.shift();
         if shift != before {
             self.timestamps.current = PackedTimestamp::new(time, authors::UNKNOWN);
-            self.record(StreamChange::Step { shift }, self.revision);
+            self.record_in_stream(StreamChange::Step { shift }, self.revision);
         }
     }
 
-    /// The stamp of a key's last write. The stamp is kept even after that write is compacted. `None` if the key does
-    /// not exist.
+    /// The timestamp of a key's last write. It is kept even after that write is compacted. `None` if the key does not
+    /// exist.
     pub fn key_timestamp(&self, key: &[u8]) -> Option<ChangeTimestamp<'_>> {
         self.entries.get(key).map(|entry| self.timestamps.unpack(entry.timestamp))
     }
@@ -249,7 +249,7 @@ impl Store {
         let Timestamps { authors, grants, calendar, .. } = &self.timestamps;
         let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
         audit::require(
-            changes().map(|it| it.timestamp.time()).chain([calendar.now()]).is_sorted(),
+            changes().map(|change| change.timestamp.time()).chain([calendar.now()]).is_sorted(),
             "steady time goes back",
         )?;
         audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
@@ -258,7 +258,9 @@ impl Store {
         let history_timestamps =
             changes().flat_map(|change| change.before.iter().map(|entry| entry.timestamp).chain([change.timestamp]));
         authors.audit(
-            current_timestamps.map(|it| (it.author(), true)).chain(history_timestamps.map(|it| (it.author(), false))),
+            current_timestamps
+                .map(|timestamp| (timestamp.author(), true))
+                .chain(history_timestamps.map(|timestamp| (timestamp.author(), false))),
             has_snapshot,
         )?;
         grants.audit(has_snapshot)

@@ -1,4 +1,4 @@
-//! Computes an [undo](crate::undo) plan from the history, one page at a time. A plan lists the steps that take back the
+//! Computes an [undo](crate::undo) plan from the history, one page at a time. A plan lists the steps that revert the
 //! changes of a range of revisions, the *scope*.
 
 use super::{
@@ -38,16 +38,18 @@ impl Store {
             let candidate = if latest >= scope_start { self.candidate(known, scope) } else { None };
             // Every candidate counts against the reply's byte limit, even if the key already has the wanted value,
             // because comparing the values takes time.
-            let bytes = candidate.as_ref().map(|it| it.key.len() + it.wanted.map_or(0, |pair| pair.value.len()));
+            let bytes = candidate
+                .as_ref()
+                .map(|candidate| candidate.key.len() + candidate.wanted.map_or(0, |pair| pair.value.len()));
             if visited == self.work_limits.range_keys
                 || writer.check_work().is_err()
-                || bytes.is_some_and(|it| writer.reserve_bytes(it).is_err())
+                || bytes.is_some_and(|bytes| writer.reserve_bytes(bytes).is_err())
             {
                 next = Some(key.as_slice());
                 break;
             }
             let is_alive = |lease| self.leases.expiry(lease, self.log_time).is_some();
-            if let Some(step) = candidate.and_then(|it| it.step(scope.with_leases, is_alive)) {
+            if let Some(step) = candidate.and_then(|candidate| candidate.step(scope.with_leases, is_alive)) {
                 step.encode(&mut steps);
             }
         }

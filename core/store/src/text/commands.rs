@@ -1,4 +1,4 @@
-//! Single commands: their help text, how their words become an operation, and how the result is formatted.
+//! Single commands: their help text, how their tokens become an operation, and how the result is formatted.
 
 use super::InvalidCommand;
 use crate::{
@@ -68,7 +68,7 @@ pub const COMMANDS: &[CommandInfo] = &[
     CommandInfo { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
 ];
 
-/// A word of a command.
+/// A word of a command, after its quotes and escapes are removed.
 pub(super) struct Token<'l> {
     pub bytes: Cow<'l, [u8]>,
     /// Whether the word was quoted. A quoted word is always data, never the name of an option.
@@ -81,7 +81,7 @@ const ALIASES: [(&[u8], &[u8]); 5] =
 
 /// Resolves a command name or alias to the name in [`COMMANDS`]. The lookup is case-insensitive.
 fn canonical_name(name: &[u8]) -> &[u8] {
-    let names = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
+    let names = COMMANDS.iter().filter_map(|command| command.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
     all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
 }
@@ -98,8 +98,8 @@ struct Options {
     is_sequential: bool,
 }
 
-/// Whether `word`, when unquoted, is an option of `command`.
-pub fn is_option(command: &[u8], word: &[u8]) -> bool {
+/// Whether `text`, when unquoted, is an option of `command`.
+pub fn is_option(command: &[u8], text: &[u8]) -> bool {
     let known: &[&[u8]] = match canonical_name(command) {
         b"get" | b"ls" => &[b"--prefix", b"--at", b"--rev", b"--limit", b"--keys-only"],
         b"count" => &[b"--prefix", b"--at", b"--rev"],
@@ -107,17 +107,19 @@ pub fn is_option(command: &[u8], word: &[u8]) -> bool {
         b"put" | b"update" => &[b"--lease", b"--sequential"],
         _ => &[],
     };
-    known.contains(&split_option(word).0)
+    known.contains(&split_option(text).0)
 }
 
 /// The name of an option, and its value if it is written as `--name=value`.
-fn split_option(word: &[u8]) -> (&[u8], Option<&[u8]>) {
-    word.iter().position(|byte| *byte == b'=').map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])))
+fn split_option(text: &[u8]) -> (&[u8], Option<&[u8]>) {
+    text.iter()
+        .position(|byte| *byte == b'=')
+        .map_or((text, None), |offset| (&text[..offset], Some(&text[offset + 1..])))
 }
 
 impl Options {
-    /// Separates the words after a command into options and arguments.
-    fn parse<'w>(command: &[u8], words: &'w [Token<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
+    /// Separates the tokens after a command's name into options and arguments.
+    fn parse<'w>(command: &[u8], tokens: &'w [Token<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
         let mut options = Options {
             is_prefix: false,
             at: Revision(0),
@@ -126,17 +128,17 @@ impl Options {
             lease: PutLease::To(LeaseId::NONE),
             is_sequential: false,
         };
-        let mut words = words.iter();
+        let mut tokens = tokens.iter();
         let mut arguments = Vec::new();
-        while let Some(word) = words.next() {
-            if word.is_quoted || !is_option(command, &word.bytes) {
-                arguments.push(&*word.bytes);
+        while let Some(token) = tokens.next() {
+            if token.is_quoted || !is_option(command, &token.bytes) {
+                arguments.push(&*token.bytes);
                 continue;
             }
-            let (name, inline_value) = split_option(&word.bytes);
+            let (name, inline_value) = split_option(&token.bytes);
             let shown = name.escape_ascii();
             let mut value = || {
-                inline_value.or_else(|| words.next().map(|word| &*word.bytes)).ok_or_else(|| {
+                inline_value.or_else(|| tokens.next().map(|token| &*token.bytes)).ok_or_else(|| {
                     InvalidCommand(format!(
                         "{shown} needs a word after it; write \"{shown}\" with quotes if it is data"
                     ))
@@ -163,8 +165,8 @@ impl Options {
 }
 
 /// Appends the operation of one command to a request.
-pub(super) fn push_command(request: &mut Vec<u8>, words: &[Token<'_>]) -> Result<(), InvalidCommand> {
-    let Some((name, arguments)) = words.split_first() else {
+pub(super) fn push_command(request: &mut Vec<u8>, tokens: &[Token<'_>]) -> Result<(), InvalidCommand> {
+    let Some((name, arguments)) = tokens.split_first() else {
         return Err(InvalidCommand("there is no command where one is expected".to_string()));
     };
     let name = canonical_name(&name.bytes);
@@ -206,7 +208,7 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Token<'_>]) -> Result
         }
         (b"cas", &[key, old, value], false) => push(Transaction::compare_and_set(key, Some(old), value).operation()),
         (b"incr", &[key], false) => push(Operation::Increment { key, by: 1 }),
-        (b"incr", &[key, by], false) => push(Operation::Increment { key, by: number(by)? }),
+        (b"incr", &[key, delta], false) => push(Operation::Increment { key, by: number(delta)? }),
         (b"lease", arguments, false) => push_lease(request, arguments)?,
         (b"compact", &[revision], false) => push(Operation::Compact { revision: Revision(number(revision)?) }),
         (_, _, true) => return Err(InvalidCommand(format!("--prefix takes one word, not {}", arguments.len()))),
@@ -232,42 +234,42 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidC
         [b"show" | b"timetolive", id] => Operation::ShowLease { lease: lease(id)?, keys: true }.encode(request),
         [b"ls" | b"list"] => Operation::Leases { from: LeaseId::NONE }.encode(request),
         [] => return Err(usage_error("lease", 0)),
-        [verb, ..] => {
-            return Err(usage_error(&format!("lease {}", String::from_utf8_lossy(verb)), arguments.len() - 1));
+        [subcommand, ..] => {
+            return Err(usage_error(&format!("lease {}", String::from_utf8_lossy(subcommand)), arguments.len() - 1));
         }
     }
     Ok(())
 }
 
 /// Parses a whole number.
-pub(super) fn number<T: FromStr>(word: &[u8]) -> Result<T, InvalidCommand> {
-    parse(word, "not a whole number, or too large")
+pub(super) fn number<T: FromStr>(text: &[u8]) -> Result<T, InvalidCommand> {
+    parse(text, "not a whole number, or too large")
 }
 
 /// Parses the id of a lease, in the form in which `lease grant` returns it.
-pub(super) fn lease(word: &[u8]) -> Result<LeaseId, InvalidCommand> {
-    parse(word, "not the id of a lease")
+pub(super) fn lease(text: &[u8]) -> Result<LeaseId, InvalidCommand> {
+    parse(text, "not the id of a lease")
 }
 
-fn parse<T: FromStr>(word: &[u8], complaint: &str) -> Result<T, InvalidCommand> {
-    let parsed = str::from_utf8(word).ok().and_then(|word| word.parse().ok());
-    parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {complaint}", word.escape_ascii())))
+fn parse<T: FromStr>(text: &[u8], problem: &str) -> Result<T, InvalidCommand> {
+    let parsed = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+    parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {problem}", text.escape_ascii())))
 }
 
 /// The error for a command that cannot be parsed, with a hint on how to fix it.
 fn usage_error(name: &str, argument_count: usize) -> InvalidCommand {
-    let Some(verb) = COMMANDS.iter().find(|verb| verb.name == name) else {
-        let names: Vec<&str> = COMMANDS.iter().map(|verb| verb.name).collect();
+    let Some(command) = COMMANDS.iter().find(|command| command.name == name) else {
+        let names: Vec<&str> = COMMANDS.iter().map(|command| command.name).collect();
         return InvalidCommand(format!("{name:?} is not a command; the commands are {}", names.join(", ")));
     };
-    let expected = verb.arguments.split_whitespace().count();
+    let expected = command.arguments.split_whitespace().count();
     if expected == 0 {
         return InvalidCommand(format!("{name} takes no words after it"));
     }
     let hint =
         if argument_count > expected { "quote any word that contains spaces" } else { "for an empty word, write \"\"" };
-    let words = if expected == 1 { "word" } else { "words" };
-    InvalidCommand(format!("{name} takes {expected} {words}, {}, not {argument_count}; {hint}", verb.arguments))
+    let noun = if expected == 1 { "word" } else { "words" };
+    InvalidCommand(format!("{name} takes {expected} {noun}, {}, not {argument_count}; {hint}", command.arguments))
 }
 
 /// Formats and joins the results of several operations. Clears `is_complete` if any result is incomplete.

@@ -78,13 +78,13 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Parses one command into a request, and also returns whether the request is read-only. The words may contain any
+/// Parses one command into a request, and also returns whether the request is read-only. The arguments may contain any
 /// bytes, and none is treated as an option.
-pub fn parse_arguments(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
-    let words: Vec<Token<'_>> =
-        words.iter().map(|word| Token { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
+pub fn parse_arguments(arguments: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
+    let tokens: Vec<Token<'_>> =
+        arguments.iter().map(|argument| Token { bytes: Cow::Borrowed(*argument), is_quoted: true }).collect();
     let mut request = Vec::new();
-    commands::push_command(&mut request, &words)?;
+    commands::push_command(&mut request, &tokens)?;
     finish(request)
 }
 
@@ -95,7 +95,7 @@ pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
 }
 
 /// Splits a line before the first word outside quotes and JSON for which `is_match` holds. Used to embed commands in
-/// another text. Malformed words are passed over, and left to [`parse_line`].
+/// another text. Malformed words are skipped, so that [`parse_line`] reports them later.
 pub fn split_before(line: &str, is_match: impl Fn(&str) -> bool) -> (&str, &str) {
     line.split_at(parser::find_token(line, &is_match))
 }
@@ -105,14 +105,14 @@ fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
     Ok((access, Bytes::from(request)))
 }
 
-/// Formats the reply to a request as text for users. Returns an error if the request was refused, or if a result
-/// did not fit into the reply. In the second case, the request's writes have taken effect.
+/// Formats the reply to a request as text for users. Returns an error if the request was rejected, or if a result did
+/// not fit into the reply. In the second case, the request's writes have taken effect.
 pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,
         Ok(Reply::Rejected(error)) => return Err(format!("error: {error}").into_bytes()),
-        Ok(Reply::Summary(brief @ ReplySummary::Done { .. })) => return Ok(brief.to_string().into_bytes()),
-        Ok(Reply::Summary(brief)) => return Err(format!("error: {brief}").into_bytes()),
+        Ok(Reply::Summary(summary @ ReplySummary::Done { .. })) => return Ok(summary.to_string().into_bytes()),
+        Ok(Reply::Summary(summary)) => return Err(format!("error: {summary}").into_bytes()),
         Err(error) => return Err(format!("error: {error}").into_bytes()),
     };
     let mut is_complete = true;

@@ -30,11 +30,13 @@ pub(super) struct Parser<'l> {
     rest: &'l str,
     /// The number of transactions that enclose the next command.
     depth: usize,
-    /// Ends the search for closing brackets in this line, which keeps parsing linear.
+    /// Whether a search for a closing bracket has failed. No further searches are made in this line, which keeps the
+    /// parsing time linear.
     is_unbalanced: bool,
 }
 
-/// A place in a line, as the text before it. Only an error counts the characters, which keeps parsing linear.
+/// A position in a line, represented by the text before it. The characters are counted only for an error, which keeps
+/// the parsing time linear.
 #[derive(Clone, Copy)]
 struct Position<'l>(&'l str);
 
@@ -59,11 +61,13 @@ pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidComm
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
-    let mut words: Vec<Token<'_>> = Vec::new();
+    let mut tokens: Vec<Token<'_>> = Vec::new();
     loop {
-        match parser.take_terminator(words.last())? {
-            None => words.extend(parser.word()?),
-            Some(Terminator::EndOfLine) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
+        match parser.take_terminator(tokens.last())? {
+            None => tokens.extend(parser.take_token()?),
+            Some(Terminator::EndOfLine) => {
+                return Ok(tokens.into_iter().map(|token| token.bytes.into_owned()).collect());
+            }
             Some(_) => return Err(InvalidCommand("this command needs a line of its own".to_string())),
         }
     }
@@ -74,13 +78,13 @@ pub(super) fn find_token(line: &str, is_match: &dyn Fn(&str) -> bool) -> usize {
     let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
     loop {
-        let (word, after) = parser.rest.split_once(' ').unwrap_or((parser.rest, ""));
-        if word.is_empty() || is_match(word.strip_suffix(';').unwrap_or(word)) {
+        let (text, after) = parser.rest.split_once(' ').unwrap_or((parser.rest, ""));
+        if text.is_empty() || is_match(text.strip_suffix(';').unwrap_or(text)) {
             return parser.position().0.len();
         }
-        if !matches!(parser.word(), Ok(Some(_))) {
-            // A second search of the same brackets would not be linear.
-            parser.is_unbalanced |= word.starts_with(['{', '[']);
+        if !matches!(parser.take_token(), Ok(Some(_))) {
+            // Do not search for closing brackets again, because repeated searches would take quadratic time.
+            parser.is_unbalanced |= text.starts_with(['{', '[']);
             parser.advance_to(after);
         }
     }
@@ -107,24 +111,24 @@ impl<'l> Parser<'l> {
     }
 
     fn command(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
-        let at = self.position();
+        let position = self.position();
         if self.take("if") {
-            return self.transaction(at, request);
+            return self.transaction(position, request);
         }
-        let mut words = Vec::new();
+        let mut tokens = Vec::new();
         let terminator = loop {
-            if let Some(terminator) = self.take_terminator(words.last())? {
+            if let Some(terminator) = self.take_terminator(tokens.last())? {
                 break terminator;
             }
-            words.extend(self.word()?);
+            tokens.extend(self.take_token()?);
         };
-        push_command(request, &words).map_err(|InvalidCommand(why)| {
+        push_command(request, &tokens).map_err(|InvalidCommand(reason)| {
             let hint = match terminator {
                 Terminator::Else => "; to write the word else, put it in quotes",
                 Terminator::End => "; to write the word end, put it in quotes",
                 Terminator::Semicolon | Terminator::EndOfLine => "",
             };
-            error_at(at, format!("{why}{hint}"))
+            error_at(position, format!("{reason}{hint}"))
         })?;
         Ok(terminator)
     }
@@ -134,7 +138,7 @@ impl<'l> Parser<'l> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
             self.advance_to(rest);
             if self.rest.is_empty() {
-                let last = last.map_or(Cow::Borrowed(""), |word| String::from_utf8_lossy(&word.bytes));
+                let last = last.map_or(Cow::Borrowed(""), |token| String::from_utf8_lossy(&token.bytes));
                 return Err(InvalidCommand(format!(
                     "the line ends with a semicolon; leave it out, or write \"{last};\" with quotes if that is one word"
                 )));
@@ -144,22 +148,22 @@ impl<'l> Parser<'l> {
         if self.rest.is_empty() {
             return Ok(Some(Terminator::EndOfLine));
         }
-        for (word, terminator) in [("else", Terminator::Else), ("end", Terminator::End)] {
-            if self.depth > 0 && self.is_next(word) {
+        for (keyword, terminator) in [("else", Terminator::Else), ("end", Terminator::End)] {
+            if self.depth > 0 && self.is_next(keyword) {
                 if last.is_none() {
                     return Err(self.unexpected("a command"));
                 }
-                self.take(word);
+                self.take(keyword);
                 return Ok(Some(terminator));
             }
         }
         Ok(None)
     }
 
-    /// Parses a transaction after its `if`. `at` is the position of the `if`.
-    fn transaction(&mut self, at: Position<'_>, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
+    /// Parses a transaction after its `if`. `position` is the position of the `if`.
+    fn transaction(&mut self, position: Position<'_>, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         if self.depth == DEPTH_MAX {
-            return Err(error_at(at, BadRequest::TooDeep.to_string()));
+            return Err(error_at(position, BadRequest::TooDeep.to_string()));
         }
         let mut compares = Vec::new();
         let mut then = Vec::new();
@@ -179,10 +183,13 @@ impl<'l> Parser<'l> {
             terminator = self.commands(&mut otherwise)?;
         }
         self.depth -= 1;
-        let lists = (List::new(&compares), List::new(&then), List::new(&otherwise));
-        Operation::If { compares: lists.0, then: lists.1, otherwise: lists.2 }.encode(request);
+        let operation =
+            Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) };
+        operation.encode(request);
         match terminator {
-            Terminator::Else if self.depth == 0 => Err(error_at(at, "this \"if\" has a second \"else\"".to_string())),
+            Terminator::Else if self.depth == 0 => {
+                Err(error_at(position, "this \"if\" has a second \"else\"".to_string()))
+            }
             Terminator::End => {
                 let end = Token { bytes: Cow::Borrowed(b"end"), is_quoted: false };
                 self.take_terminator(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
@@ -208,13 +215,13 @@ impl<'l> Parser<'l> {
             return Err(self.unexpected("=, !=, < or >"));
         };
         self.advance_to(after_symbol);
-        let at = self.position();
-        if self.rest.is_empty() || ["and", "then"].into_iter().any(|word| self.is_next(word)) {
+        let position = self.position();
+        if self.rest.is_empty() || ["and", "then"].into_iter().any(|keyword| self.is_next(keyword)) {
             return Err(self.unexpected("a value"));
         }
-        let value = self.word()?.ok_or_else(|| self.unexpected("a value"))?;
+        let value = self.take_token()?.ok_or_else(|| self.unexpected("a value"))?;
         let value = &*value.bytes;
-        let with_position = |InvalidCommand(why)| error_at(at, why);
+        let with_position = |InvalidCommand(reason)| error_at(position, reason);
         let target = match field {
             "value" => Target::Value(value),
             "version" => Target::Version(number(value).map_err(with_position)?),
@@ -244,58 +251,58 @@ impl<'l> Parser<'l> {
         Ok(Cow::Borrowed(key))
     }
 
-    /// Whether the next word is `word`, unquoted.
-    fn is_next(&self, word: &str) -> bool {
-        self.rest.strip_prefix(word).is_some_and(|rest| {
+    /// Whether the next word is `keyword`, unquoted.
+    fn is_next(&self, keyword: &str) -> bool {
+        self.rest.strip_prefix(keyword).is_some_and(|rest| {
             let rest = rest.strip_prefix(';').unwrap_or(rest);
             rest.is_empty() || rest.starts_with(' ')
         })
     }
 
-    /// Consumes the next word if it is `word`.
-    fn take(&mut self, word: &str) -> bool {
-        let is_next = self.is_next(word);
+    /// Consumes the next word if it is `keyword`.
+    fn take(&mut self, keyword: &str) -> bool {
+        let is_next = self.is_next(keyword);
         if is_next {
-            self.advance_to(&self.rest[word.len()..]);
+            self.advance_to(&self.rest[keyword.len()..]);
         }
         is_next
     }
 
     /// Takes the next word. Returns `None` if a semicolon that separates commands comes next instead.
-    fn word(&mut self) -> Result<Option<Token<'l>>, InvalidCommand> {
+    fn take_token(&mut self) -> Result<Option<Token<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
         let bracketed = if self.is_unbalanced { None } else { bracketed_len(self.rest) };
         self.is_unbalanced = bracketed.is_none();
-        let (word, rest) =
+        let (text, rest) =
             if is_quoted { quoted_token(self.rest)? } else { unquoted_token(self.rest, bracketed.unwrap_or(0))? };
         self.advance_to(rest);
-        Ok(word.map(|word| Token { bytes: into_byte_cow(word), is_quoted }))
+        Ok(text.map(|text| Token { bytes: into_byte_cow(text), is_quoted }))
     }
 
     fn unexpected(&self, expected: &str) -> InvalidCommand {
-        let word = self.rest.split(' ').next().unwrap_or_default();
-        let found: String = word.chars().take(SHOWN_CHARS_MAX).collect();
-        let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
-        error_at(self.position(), format!("expected {expected}, {why}"))
+        let text = self.rest.split(' ').next().unwrap_or_default();
+        let found: String = text.chars().take(SHOWN_CHARS_MAX).collect();
+        let actual = if text.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
+        error_at(self.position(), format!("expected {expected}, {actual}"))
     }
 }
 
-/// An error about the word at position `at`. The position is omitted for the first word of a line.
-fn error_at(at: Position<'_>, why: String) -> InvalidCommand {
-    let at = at.0.chars().count() + 1;
-    InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
+/// An error about the word at `position`. The position is omitted for the first word of a line.
+fn error_at(position: Position<'_>, reason: String) -> InvalidCommand {
+    let column = position.0.chars().count() + 1;
+    InvalidCommand(if column == 1 { reason } else { format!("at character {column}: {reason}") })
 }
 
-fn into_byte_cow(word: Cow<'_, str>) -> Cow<'_, [u8]> {
-    match word {
-        Cow::Borrowed(word) => Cow::Borrowed(word.as_bytes()),
-        Cow::Owned(word) => Cow::Owned(word.into_bytes()),
+fn into_byte_cow(text: Cow<'_, str>) -> Cow<'_, [u8]> {
+    match text {
+        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
     }
 }
 
 /// Fails if an unquoted word contains a control character or whitespace.
-fn check_visible(word: &str) -> Result<(), InvalidCommand> {
-    match word.chars().find(|c| c.is_control() || c.is_whitespace()) {
+fn check_visible(text: &str) -> Result<(), InvalidCommand> {
+    match text.chars().find(|character| character.is_control() || character.is_whitespace()) {
         None => Ok(()),
         Some('\n') => Err(InvalidCommand(
             "this is more than one line; send the lines separately, or join them with \"; \"".to_string(),
@@ -314,12 +321,12 @@ fn bracketed_len(text: &str) -> Option<usize> {
     let mut depth = 0_usize;
     let mut is_in_string = false;
     let mut bytes = text.bytes().enumerate();
-    while let Some((at, byte)) = bytes.next() {
+    while let Some((offset, byte)) = bytes.next() {
         match (is_in_string, byte) {
             (_, b'"') => is_in_string = !is_in_string,
             (true, b'\\') => _ = bytes.next(),
             (false, b'{' | b'[') => depth += 1,
-            (false, b'}' | b']') if depth == 1 => return Some(at + 1),
+            (false, b'}' | b']') if depth == 1 => return Some(offset + 1),
             (false, b'}' | b']') => depth -= 1,
             (false, b';') => break,
             _ => {}
@@ -332,28 +339,28 @@ fn bracketed_len(text: &str) -> Option<usize> {
 /// word and the text after it. The word is `None` if `rest` begins with the semicolon that separates commands.
 fn unquoted_token(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
-    let word = whole.strip_suffix(';').unwrap_or(whole);
-    check_visible(&word[bracketed..])?;
+    let text = whole.strip_suffix(';').unwrap_or(whole);
+    check_visible(&text[bracketed..])?;
     let begins_command =
-        |(_, after): (&str, &str)| COMMANDS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
-    if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
+        |(_, after): (&str, &str)| COMMANDS.iter().any(|command| command.name.split(' ').next() == Some(after));
+    if text.ends_with(';') || text.rsplit_once(';').is_some_and(begins_command) {
         return Err(InvalidCommand(format!(
             "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"
         )));
     }
-    let after = &rest[word.len()..];
-    Ok(((!word.is_empty()).then_some(Cow::Borrowed(word)), after))
+    let after = &rest[text.len()..];
+    Ok(((!text.is_empty()).then_some(Cow::Borrowed(text)), after))
 }
 
 /// Parses a quoted word at the start of `rest`. Returns the word and the text after it.
 fn quoted_token(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
-    let (word, after) = quoted_text(rest)?;
+    let (text, after) = quoted_text(rest)?;
     let trailing = after.strip_prefix(';').unwrap_or(after);
     if !trailing.is_empty() && !trailing.starts_with(' ') {
-        let word = &rest[..rest.len() - after.len()];
-        return Err(InvalidCommand(format!("a word ends with its closing quote, but more text follows {word}")));
+        let quoted = &rest[..rest.len() - after.len()];
+        return Err(InvalidCommand(format!("a word ends with its closing quote, but more text follows {quoted}")));
     }
-    Ok((Some(Cow::Owned(word)), after))
+    Ok((Some(Cow::Owned(text)), after))
 }
 
 /// Parses a text in quotes at the start of `rest`. Returns the text, and the rest after the closing quote.
@@ -361,9 +368,9 @@ fn quoted_text(rest: &str) -> Result<(String, &str), InvalidCommand> {
     let quote = rest.chars().next().expect("the text starts with a quote");
     let mut text = String::new();
     let mut characters = rest.char_indices().skip(1).peekable();
-    while let Some((at, character)) = characters.next() {
+    while let Some((offset, character)) = characters.next() {
         if character == quote {
-            return Ok((text, &rest[at + 1..]));
+            return Ok((text, &rest[offset + 1..]));
         }
         let escaped = characters.next_if(|(_, next)| quote == '"' && character == '\\' && ['"', '\\'].contains(next));
         text.push(escaped.map_or(character, |(_, next)| next));

@@ -27,8 +27,9 @@ impl Terminal {
         if access == Access::Read {
             self.store.query(&request, &mut reply);
         } else {
-            let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-            self.store.apply(&at, &request, &mut reply);
+            let context =
+                ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+            self.store.apply(&context, &request, &mut reply);
         }
         String::from_utf8(format_reply(&request, &reply).unwrap()).unwrap()
     }
@@ -39,8 +40,8 @@ const TRAILING_SEMICOLON_ERROR: &str = "Invalid command: the line ends with a se
 
 fn check(dialogue: &[(&str, &str)]) {
     let mut terminal = Terminal::default();
-    for (line, answer) in dialogue {
-        assert_eq!(terminal.execute_line(line), *answer, "{line:?}");
+    for (line, expected) in dialogue {
+        assert_eq!(terminal.execute_line(line), *expected, "{line:?}");
     }
 }
 
@@ -177,8 +178,8 @@ fn an_error_in_a_transaction_reports_its_position() {
         ("if value(\u{e9}) = 1 then nonsense", "at character 22: \"nonsense\" is not a command"),
         ("put a 1; lease grant 5s", "a lease grant must be the only operation of its request"),
     ] {
-        let answer = parse_line(line).unwrap_err().0;
-        assert!(answer.contains(error), "{line:?}: {answer}");
+        let message = parse_line(line).unwrap_err().0;
+        assert!(message.contains(error), "{line:?}: {message}");
     }
     let deep = "if version(a) = 0 then ".repeat(100_000) + "get a";
     assert!(parse_line(&deep).unwrap_err().0.ends_with("transactions are nested deeper than 16"));
@@ -220,7 +221,7 @@ fn unquoted_words_are_literal() {
 #[test]
 fn typing_errors_do_not_become_data() {
     let mut terminal = Terminal::default();
-    for (line, advice) in [
+    for (line, hint) in [
         ("", "there is no command"),
         ("  ", "there is no command"),
         ("nonsense", "\"nonsense\" is not a command; the commands are get, exists, update,"),
@@ -267,8 +268,8 @@ fn typing_errors_do_not_become_data() {
         ("update a '1'2", "a word ends with its closing quote, but more text follows '1'"),
         ("update a '1';get a", "a word ends with its closing quote"),
     ] {
-        let answer = terminal.execute_line(line);
-        assert!(answer.starts_with("Invalid command: ") && answer.contains(advice), "{line:?}: {answer}");
+        let response = terminal.execute_line(line);
+        assert!(response.starts_with("Invalid command: ") && response.contains(hint), "{line:?}: {response}");
     }
     assert_eq!(terminal.execute_line("count"), "0");
     let many = alloc::vec!["count"; OPERATIONS_MAX].join("; ");
@@ -301,14 +302,14 @@ fn line_is_a_read_unless_one_of_its_commands_writes() {
 
 #[test]
 fn every_listed_command_parses() {
-    for verb in COMMANDS {
-        let sample = |word| match word {
+    for command in COMMANDS {
+        let sample = |placeholder| match placeholder {
             "[ttl]" => " 10s",
             "[id]" | "[revision]" => " 10",
             _ => " x",
         };
-        let arguments: String = verb.arguments.split_whitespace().map(sample).collect();
-        let line = verb.name.to_string() + &arguments;
+        let arguments: String = command.arguments.split_whitespace().map(sample).collect();
+        let line = command.name.to_string() + &arguments;
         assert!(parse_line(&line).is_ok(), "{line}");
     }
 }
@@ -318,25 +319,25 @@ fn truncated_results_are_errors() {
     let mut store = Store::default();
     let value = alloc::vec![b'v'; 900_000];
     for key in [&b"a\xff"[..], b"b", b"c"] {
-        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        store.apply(&at, &encode(&[Operation::put(key, &value)]).unwrap(), &mut Vec::new());
+        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        store.apply(&context, &encode(&[Operation::put(key, &value)]).unwrap(), &mut Vec::new());
     }
-    let ask = |line: &str| {
+    let query = |line: &str| {
         let (_, request) = parse_line(line).unwrap();
         let mut reply = Vec::new();
         store.query(&request, &mut reply);
         (request, reply)
     };
-    let (request, reply) = ask("get b; get b; get b; count");
+    let (request, reply) = query("get b; get b; get b; count");
     let text = format_reply(&request, &reply).unwrap_err();
     let end = b"; error: the value does not fit into this reply; read it separately; 3";
     assert!(text.ends_with(end) && text.len() == 2 * (900_000 + 2) + end.len() - 2);
-    let (request, reply) = ask("count; print");
+    let (request, reply) = query("count; print");
     let text = format_reply(&request, &reply).unwrap_err();
     assert!(text.starts_with(b"3; a\xff, v") && text.ends_with(b"use a longer prefix"));
 
     // A listing is paginated if it is the only command of its request.
-    let (request, reply) = ask("print");
+    let (request, reply) = query("print");
     let revision = store.revision();
     let Page { text, next } = page(&request, revision, &reply).unwrap();
     assert!(text.starts_with(b"a\xff, v") && text.ends_with(b"v\n"));

@@ -20,6 +20,7 @@ const BATCH_STEPS_MAX: usize = 1000;
 /// pages of a plan while the result is shorter than this limit, so that a small undo is one atomic batch.
 pub const BATCH_BYTES_MAX: usize = 200 << 10;
 
+/// Writes the steps of one page of a plan, and records the result of each.
 #[derive(Clone, Debug)]
 pub struct Applier {
     /// Each encoded step, with its action. The action is the planned one, until a reply shows that the step has failed.
@@ -68,7 +69,7 @@ impl Applier {
             return Some((Access::Read, request.into()));
         }
         for position in self.unwritten.iter().take(self.batch_len()) {
-            write(self.step(*position)).operation().encode(&mut request);
+            conditional_write(self.step(*position)).operation().encode(&mut request);
         }
         (!request.is_empty()).then(|| (Access::Write, request.into()))
     }
@@ -77,12 +78,13 @@ impl Applier {
         let is_write = self.unverified.is_empty();
         let count = if is_write { self.batch_len() } else { self.unverified.len() };
         let succeeded: Vec<bool> = match Reply::decode(reply) {
-            Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => {
-                outcomes.iter().map(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).collect()
-            }
+            Ok(Reply::Outcomes(outcomes)) if outcomes.len() == count => outcomes
+                .iter()
+                .map(|outcome| matches!(outcome, OperationReply::Branch { succeeded: true, .. }))
+                .collect(),
             Ok(Reply::Summary(ReplySummary::Done { succeeded })) if is_write => vec![succeeded; count],
-            // A brief reply lacks the reason for the refusal. The driver sends the request again, and the next reply
-            // has the reason.
+            // A summary lacks the reason for the rejection. The driver sends the request again, and the next reply has
+            // the reason.
             Ok(Reply::Summary(ReplySummary::Refused)) => return Ok(()),
             Ok(Reply::Rejected(error)) => return self.on_rejection(error),
             _ => return Err(ReplyError::Unexpected),
@@ -99,7 +101,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Call this if a member refuses the request as too large. The batch is halved, and a single step that is still too
+    /// Call this if a member rejects the request as too large. The batch is halved, and a single step that is still too
     /// large is skipped, so that one key cannot block the rest.
     pub fn on_too_large(&mut self) {
         let count = if self.unverified.is_empty() { self.batch_len() } else { self.unverified.len() };
@@ -116,7 +118,8 @@ impl Applier {
         match error {
             ExecutionError::TooLarge => self.on_too_large(),
             ExecutionError::LeaseNotFound(lease) => {
-                let has_lease = |position: &usize| self.step(*position).wanted.is_some_and(|it| it.lease == lease);
+                let has_lease =
+                    |position: &usize| self.step(*position).wanted.is_some_and(|content| content.lease == lease);
                 let ended: VecDeque<usize>;
                 (ended, self.unwritten) = self.unwritten.iter().copied().partition(has_lease);
                 ended.into_iter().for_each(|position| self.steps[position].1 = Action::LeaseEnded);
@@ -143,13 +146,14 @@ impl Applier {
 }
 
 /// A transaction that gives the key the wanted state, provided that the key has not changed since the plan was made.
-fn write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> Transaction {
+fn conditional_write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> Transaction {
     let (relation, target) = match replaced {
         Some(_) => (Relation::Equal, Target::Modified(changed)),
         // A check that the key is absent would not be enough: the key may have been created and deleted again.
         None => (Relation::Less, Target::Changed(changed.next())),
     };
-    let operation = wanted.map_or(Operation::delete(key), |it| Operation::put_with_lease(key, it.value, it.lease));
+    let operation =
+        wanted.map_or(Operation::delete(key), |content| Operation::put_with_lease(key, content.value, content.lease));
     Transaction::default().when(Compare { keys: Keys::One(key), relation, target }).then(operation)
 }
 

@@ -12,13 +12,14 @@ use alloc::{
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, service::KeyRange};
 
-/// The store that must answer a read.
+/// The store to which a read must be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
     Source,
     Cluster,
 }
 
+/// Builds a plan by comparing the source with the cluster, page by page.
 #[derive(Clone, Debug)]
 pub struct Merge {
     /// The revision at which the source is read. `Revision(0)` means the source's current revision.
@@ -38,8 +39,15 @@ pub struct Merge {
 
 impl Merge {
     pub fn new(keys: Keys<'_>, at: Revision, with_leases: bool) -> Self {
-        let (wanted, uncompared, unchecked_leases, ended_leases) = Default::default();
-        Self { at, with_leases, unread: Some(keys.into()), wanted, uncompared, unchecked_leases, ended_leases }
+        Self {
+            at,
+            with_leases,
+            unread: Some(keys.into()),
+            wanted: Bytes::new(),
+            uncompared: None,
+            unchecked_leases: BTreeSet::new(),
+            ended_leases: BTreeSet::new(),
+        }
     }
 
     /// The next read, or `None` if the plan is complete.
@@ -81,12 +89,12 @@ impl Merge {
 
     fn compare(&self, covered: Keys<'_>, current: &Found<'_>, revision: Revision) -> Bytes {
         let wanted = List::<Pair<'_>>::new(&self.wanted).items().filter(|pair| covered.contains(pair.key));
-        let mut sides: BTreeMap<_, _> = wanted.map(|pair| (pair.key, (Some(pair), None))).collect();
+        let mut states_by_key: BTreeMap<_, _> = wanted.map(|pair| (pair.key, (Some(pair), None))).collect();
         for pair in current.pairs.items() {
-            sides.entry(pair.key).or_default().1 = Some(pair);
+            states_by_key.entry(pair.key).or_default().1 = Some(pair);
         }
         let mut steps = Vec::new();
-        for (key, (wanted, current)) in sides {
+        for (key, (wanted, current)) in states_by_key {
             let changed = current.map_or(revision, |pair| pair.metadata.modified);
             let candidate = Candidate { key, wanted, current, changed, has_newer_change: false };
             if let Some(step) = candidate.step(self.with_leases, |lease| !self.ended_leases.contains(&lease)) {

@@ -37,7 +37,7 @@ pub struct Counts {
     pub restored: u64,
     pub deleted: u64,
     pub conflicts: u64,
-    /// Keys that are left alone because they have a lease, had a lease that has ended, or belong to a lock.
+    /// Keys that are left alone because they have a lease, had a lease that no longer exists, or belong to a lock.
     pub leased: u64,
     pub too_large: u64,
 }
@@ -80,7 +80,8 @@ impl<'a> Candidate<'a> {
         let content = |pair: Pair<'a>| Content { value: pair.value, lease: pair.metadata.lease };
         let wanted = self.wanted.map(content);
         let current = self.current.map(content);
-        let lease_of = |content: Option<Content<'_>>| content.map(|it| it.lease).filter(|it| *it != LeaseId::NONE);
+        let lease_of =
+            |content: Option<Content<'_>>| content.map(|content| content.lease).filter(|lease| *lease != LeaseId::NONE);
         let leases = || lease_of(wanted).into_iter().chain(lease_of(current));
         let action = if wanted == current {
             return None;
@@ -97,7 +98,7 @@ impl<'a> Candidate<'a> {
         } else {
             Action::Delete
         };
-        let replaced = current.map(|it| &it.value[..it.value.len().min(REPLACED_BYTES_MAX)]);
+        let replaced = current.map(|content| &content.value[..content.value.len().min(REPLACED_BYTES_MAX)]);
         Some(Step { key: self.key, action, wanted, replaced, changed: self.changed })
     }
 }

@@ -5,6 +5,7 @@ use crate::{Keys, Operation, OperationReply, Reply, ReplyError, encode_list};
 use bytes::Bytes;
 use iosdb_core::{Revision, service::KeyRange};
 
+/// Requests the pages of a plan, in the order of their keys.
 #[derive(Clone, Debug)]
 pub struct Planner {
     scope: Scope,
@@ -17,8 +18,8 @@ impl Planner {
         Self { scope, rest: Some(keys.into()) }
     }
 
-    /// The changes that the plan takes back. If `scope.last` was `Revision(0)`, which stands for the current revision,
-    /// it is replaced by the revision of the first reply.
+    /// The changes that the plan reverts. If `scope.last` was `Revision(0)`, which stands for the current revision, it
+    /// is replaced by the revision of the first reply.
     pub fn scope(&self) -> Scope {
         self.scope
     }

@@ -27,11 +27,11 @@ impl Cluster {
     }
 
     fn send_request(&mut self, access: Access, request: &[u8]) -> Bytes {
-        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         match access {
             Access::Read => self.0.query(request, &mut reply),
-            Access::Write => self.0.apply(&at, request, &mut reply),
+            Access::Write => self.0.apply(&context, request, &mut reply),
         }
         reply.into()
     }
@@ -88,7 +88,7 @@ fn show<'a>(steps: impl Iterator<Item = Step<'a>>) -> String {
 }
 
 #[test]
-fn undo_takes_back_one_revision_and_leaves_newer_changes() {
+fn undo_reverts_one_revision_and_leaves_newer_changes() {
     let mistake = "put a 2; delete b; put c 2; put d 2; delete e";
     let mut cluster =
         Cluster::after(&["put a 1; put b 1; put d 1; put e 1", mistake, "put d 3; put e 3; put f 3", "delete e"]);
@@ -112,16 +112,16 @@ fn changes_after_the_plan_are_conflicts_and_a_compaction_does_no_harm() {
 }
 
 #[test]
-fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_brief_reply() {
-    for is_brief in [false, true] {
+fn writes_of_the_undo_itself_are_no_conflicts_after_a_lost_or_summarized_reply() {
+    for gets_summary in [false, true] {
         let mut cluster = Cluster::after(&["put a 1; put b 1", "delete a; delete b; put c 2"]);
         let mut applier = Applier::new(&cluster.plan(revisions(3, 3)).unwrap());
         cluster.run(&["put b 3"]);
         let reply = cluster.send_request(Access::Write, &applier.request().unwrap().1);
-        let mut brief = Vec::new();
-        if is_brief {
-            cluster.0.write_reply_summary(&reply, &mut brief);
-            applier.on_reply(Revision(5), &brief).unwrap();
+        let mut summary = Vec::new();
+        if gets_summary {
+            cluster.0.write_reply_summary(&reply, &mut summary);
+            applier.on_reply(Revision(5), &summary).unwrap();
         }
         assert_eq!(cluster.finish(applier), "restore a, conflict b, delete c");
         assert_eq!(cluster.0.revision(), Revision(5));

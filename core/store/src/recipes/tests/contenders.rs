@@ -1,4 +1,4 @@
-//! Several calls of `Lock` with one lease.
+//! Tests of several calls of etcd's `Lock` that share one lease, and therefore one key.
 
 use super::*;
 use crate::recipes::contender::ContenderState::{Queued, Won};
@@ -14,6 +14,7 @@ fn contender() -> Contender {
     Contender::new("m".into(), Bytes::new(), LEASE)
 }
 
+/// A store in which the lease exists, and another client holds the lock `m`.
 fn held_lock() -> Harness {
     let mut harness = Harness::new();
     harness.change(Operation::Grant { lease: LEASE, ttl: Nanos::secs(900) }).change(Operation::put(b"m/holder", b""));
@@ -21,14 +22,14 @@ fn held_lock() -> Harness {
 }
 
 #[test]
-fn creator_leaves_the_queue_even_if_its_turn_has_come() {
+fn creator_leaves_the_queue_even_if_it_has_become_first() {
     let mut harness = held_lock();
     harness.start(contender()).respond_to_all(0).release(0).change(UNLOCK).respond_to_all(0);
     assert!(harness.keys().is_empty());
 }
 
 #[test]
-fn retry_keeps_the_place_until_it_is_cancelled_itself() {
+fn retry_keeps_its_queue_position_until_it_is_cancelled_itself() {
     let mut harness = held_lock();
     harness.start(contender()).respond_to_all(0).release(0).start(contender()).respond_to_all(1).respond_to_all(0);
     assert_eq!(harness.keys(), ["m/7", "m/holder"]);
@@ -72,11 +73,11 @@ fn run_in_random_order(seed: u64) -> usize {
     let mut pending = Vec::from_iter((0..3).map(|call| Pending::Input(call, RecipeInput::Wake)));
     pending.push(Pending::Unlock);
     while !pending.is_empty() {
-        let mut below = |limit: usize| rng.next_u32() as usize % limit;
-        match pending.swap_remove(below(pending.len())) {
+        let mut random_below = |limit: usize| rng.next_u32() as usize % limit;
+        match pending.swap_remove(random_below(pending.len())) {
             Pending::Unlock => _ = harness.change(UNLOCK),
             Pending::Request(call, request, payload) => {
-                let outcome = if below(8) == 0 {
+                let outcome = if random_below(8) == 0 {
                     pending.push(Pending::Request(call, request, payload));
                     Outcome::Unknown { why: WhyUnknown::Deadline }
                 } else {
@@ -96,7 +97,7 @@ fn run_in_random_order(seed: u64) -> usize {
                 if let Won(fence) = calls[call].state() {
                     wins[call] = Some(fence.token);
                 }
-                if matches!(calls[call].state(), Queued | Won(_)) && below(4) == 0 {
+                if matches!(calls[call].state(), Queued | Won(_)) && random_below(4) == 0 {
                     pending.push(Pending::Input(call, RecipeInput::Release));
                 }
             }

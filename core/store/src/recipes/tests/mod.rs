@@ -34,7 +34,7 @@ struct Client {
 }
 
 /// A recipe that acquires and holds `target`. Without a target, the recipe holds only a lease.
-fn claim(target: Option<Target>, seed: u64) -> LockRequest {
+fn new_request(target: Option<Target>, seed: u64) -> LockRequest {
     LockRequest::new(LockRequestOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Nanos::secs(60) }, seed)
 }
 
@@ -88,7 +88,7 @@ impl Harness {
         self
     }
 
-    /// The oldest pending request of a client is executed and answered.
+    /// Executes the oldest pending request of a client, and delivers the reply.
     fn respond(&mut self, client: usize) -> &mut Self {
         let (request, execution_mode, payload) = self.clients[client].requests.remove(0);
         let reply = match execution_mode {
@@ -103,18 +103,18 @@ impl Harness {
         self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The oldest pending request of a client is executed, but its answer is lost. The retry gets the brief form of the
-    /// reply, which is all that a session keeps if it has no room for the whole reply.
+    /// Executes the oldest pending request of a client, but loses the reply. The retry gets the summary of the reply,
+    /// which is all that a session keeps if the whole reply is too large to cache.
     fn respond_with_summary(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let reply = self.execute(&payload);
-        let mut brief = Vec::new();
-        self.store.write_reply_summary(&reply, &mut brief);
-        let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(brief) };
+        let mut summary = Vec::new();
+        self.store.write_reply_summary(&reply, &mut summary);
+        let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(summary) };
         self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// All requests of a client are executed and answered.
+    /// Executes the requests of a client and delivers their replies, until none is pending.
     fn respond_to_all(&mut self, client: usize) -> &mut Self {
         while !self.clients[client].requests.is_empty() {
             self.respond(client);
@@ -122,7 +122,7 @@ impl Harness {
         self
     }
 
-    /// The oldest pending request of a client gets no answer. `executed` says whether the request took effect.
+    /// The oldest pending request of a client gets no response. `executed` says whether the request took effect.
     fn lose_response(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
@@ -132,17 +132,21 @@ impl Harness {
         self.input(client, "gets no answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The oldest pending request of a client ends without having been executed.
-    fn not_done(&mut self, client: usize, why: WhyNotDone) -> &mut Self {
+    /// The oldest pending request of a client fails without having been executed.
+    fn fail_unexecuted(&mut self, client: usize, reason: WhyNotDone) -> &mut Self {
         let (request, ..) = self.clients[client].requests.remove(0);
-        self.input(client, "gets: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
+        self.input(
+            client,
+            "gets: not done",
+            RecipeInput::Outcome { request, outcome: Outcome::NotDone { why: reason } },
+        )
     }
 
     fn reject(&mut self, client: usize) -> &mut Self {
-        self.not_done(client, WhyNotDone::Refused(Rejection::Full { limit: 1000 }))
+        self.fail_unexecuted(client, WhyNotDone::Refused(Rejection::Full { limit: 1000 }))
     }
 
-    /// A client receives the events of its watch.
+    /// Delivers the new events of a client's watch.
     fn events(&mut self, client: usize) -> &mut Self {
         let (watch, payload, from) = self.clients[client].watch.as_mut().expect("a watch is open");
         let mut events = Vec::new();
@@ -153,7 +157,7 @@ impl Harness {
         self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
     }
 
-    /// The cluster ends the watch of a client.
+    /// The cluster cancels the watch of a client.
     fn end_watch(&mut self, client: usize) -> &mut Self {
         let (watch, ..) = self.clients[client].watch.take().expect("a watch is open");
         self.input(client, "loses its watch", RecipeInput::WatchEnded { watch })
@@ -258,7 +262,7 @@ fn describe_operation(operation: &Operation<'_>) -> String {
 #[test]
 fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -283,7 +287,7 @@ fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
 fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
     let mut harness = Harness::new();
     for seed in 1..=3 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
+        harness.start(new_request(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
     harness.clear();
     // The second participant gives up. The third must not conclude that it is now first in the queue.
@@ -320,7 +324,7 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
 #[test]
 fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).respond_to_all(0).clear();
+    harness.start(new_request(None, 1)).respond_to_all(0).clear();
     harness.wake(0).respond(0).wake(0).wake(0).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
@@ -345,7 +349,7 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
 #[test]
 fn slow_refresh_counts_from_its_own_send_time() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).respond_to_all(0).clear();
+    harness.start(new_request(None, 1)).respond_to_all(0).clear();
     harness.wake(0).wake(0).respond(0).wake(0).respond(0).respond(0).check(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
@@ -366,7 +370,7 @@ fn slow_refresh_counts_from_its_own_send_time() {
 #[test]
 fn overtaken_refresh_does_not_shorten_the_lease() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).respond_to_all(0).wake(0).wake(0).clear();
+    harness.start(new_request(None, 1)).respond_to_all(0).wake(0).wake(0).clear();
     harness.clients[0].requests.reverse();
     harness.respond_to_all(0).wake(0).check(expect![[r#"
         > a gets an answer
@@ -380,7 +384,7 @@ fn overtaken_refresh_does_not_shorten_the_lease() {
 #[test]
 fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_response(0, true).wake(0).wake(0).wake(0).clear();
+    harness.start(new_request(None, 1)).lose_response(0, true).wake(0).wake(0).wake(0).clear();
     harness.lose_response(0, false).check(expect![[r#"
         > a gets no answer
           Retrying { why: "it was sent, but no answer came in time" }
@@ -390,7 +394,7 @@ fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
 #[test]
 fn refresh_resolves_unknown_outcome_of_grant() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(None, 1)).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -401,7 +405,7 @@ fn refresh_resolves_unknown_outcome_of_grant() {
           held until 8930ms
     "#]]);
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(None, 1)).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -413,10 +417,11 @@ fn refresh_resolves_unknown_outcome_of_grant() {
         > a gets an answer
           held until 8930ms
     "#]]);
-    // If a claim is released while its grant is pending, it waits for the grant's outcome before it revokes the lease.
-    // Otherwise the grant might be executed after the revocation.
+    // If a lock request is released while its grant is pending, it waits for the grant's outcome before it revokes the
+    // lease. Otherwise the grant might be executed after the revocation.
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).release(0).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(None, 1)).release(0).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[
+        r#"
         > a starts
           Write until 3s: grant 9s
         > a releases
@@ -427,7 +432,8 @@ fn refresh_resolves_unknown_outcome_of_grant() {
           Write until 5020ms: revoke
         > a gets an answer
           finished
-    "#]]);
+    "#
+    ]]);
     assert_eq!(harness.store.next_expiry(), None);
 }
 
@@ -436,7 +442,7 @@ fn key_without_lease_is_reported_as_error() {
     let mut harness = Harness::new();
     harness
         .change(Operation::put(b"lock/forgotten", b""))
-        .start(claim(Some(Target::lock("lock")), 1))
+        .start(new_request(Some(Target::lock("lock")), 1))
         .respond_to_all(0);
     assert_eq!(harness.keys(), ["lock/forgotten"]);
     harness.check(expect![[r#"
@@ -455,7 +461,7 @@ fn key_without_lease_is_reported_as_error() {
 #[test]
 fn holder_loses_lock_when_its_key_is_deleted() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).clear();
     let key = harness.store.iter().next().unwrap().key.to_vec();
     harness.change(Operation::delete(&key)).events(0).respond_to_all(0).check(expect![[r#"
         > a gets 1 events
@@ -473,7 +479,7 @@ fn holder_loses_lock_when_its_key_is_deleted() {
 fn waiter_requeues_after_lease_expiry() {
     let mut harness = Harness::new();
     for seed in 1..=2 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
+        harness.start(new_request(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
     let lease = harness.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
     harness.change(Operation::Revoke { lease }).clear();
@@ -493,7 +499,7 @@ fn waiter_requeues_after_lease_expiry() {
 #[test]
 fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0);
     let options = LockRequestOptions {
         target: Some(Target::lock("lock")),
         ttl: TTL,
@@ -515,7 +521,7 @@ fn wait_times_out_and_leaves_no_key() {
 fn semaphore_admits_one_holder_per_permit() {
     let mut harness = Harness::new();
     for seed in 1..=4 {
-        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).respond_to_all(seed as usize - 1);
+        harness.start(new_request(Some(Target::semaphore("pool", 2)), seed)).respond_to_all(seed as usize - 1);
     }
     harness.clear().release(0).respond_to_all(0);
     for client in [2, 3] {
@@ -539,13 +545,15 @@ fn semaphore_admits_one_holder_per_permit() {
 }
 
 #[test]
-fn claim_fails_if_holder_has_a_different_permit_count() {
+fn lock_request_fails_if_holder_has_a_different_permit_count() {
     for (holder_permits, newcomer_permits) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut harness = Harness::new();
         for seed in 0..3 {
-            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).respond_to_all(seed as usize);
+            harness
+                .start(new_request(Some(Target::semaphore("pool", holder_permits)), seed))
+                .respond_to_all(seed as usize);
         }
-        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).respond_to_all(3);
+        harness.clear().start(new_request(Some(Target::semaphore("pool", newcomer_permits)), 3)).respond_to_all(3);
         assert!(
             harness.script.contains(&format!("the number of permits is {holder_permits} for the holder")),
             "{}",
@@ -557,11 +565,11 @@ fn claim_fails_if_holder_has_a_different_permit_count() {
 }
 
 #[test]
-fn claim_waits_for_conflicting_predecessor_to_leave() {
+fn lock_request_waits_for_conflicting_predecessor_to_leave() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).respond_to_all(0);
-    harness.start(claim(Some(Target::lock("pool")), 2)).respond(1).respond(1);
-    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).respond_to_all(2);
+    harness.start(new_request(Some(Target::semaphore("pool", 3)), 1)).respond_to_all(0);
+    harness.start(new_request(Some(Target::lock("pool")), 2)).respond(1).respond(1);
+    harness.clear().start(new_request(Some(Target::semaphore("pool", 3)), 3)).respond_to_all(2);
     assert!(harness.script.contains("Waiting") && !harness.script.contains("held until"), "{}", harness.script);
     harness.respond_to_all(1).clear().events(2).respond_to_all(2);
     assert!(harness.script.contains("held until"), "{}", harness.script);
@@ -571,7 +579,7 @@ fn claim_waits_for_conflicting_predecessor_to_leave() {
 fn an_observer_reports_leaders_and_their_values() {
     let mut harness = Harness::new();
     harness.start(Observer::new(b"election")).respond_to_all(0);
-    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear();
     harness.events(0).respond_to_all(0).release(1).respond_to_all(1).events(0).respond_to_all(0).release(0).check(
         expect![[r#"
         > a gets 1 events
@@ -603,7 +611,7 @@ fn an_observer_reports_leaders_and_their_values() {
 #[test]
 fn delayed_retry_does_not_restore_old_leader_value() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     harness.proclaim(0, "two");
     let delayed_request = harness.clients[0].requests[0].2.clone();
     harness
@@ -637,9 +645,9 @@ fn delayed_retry_does_not_restore_old_leader_value() {
 }
 
 #[test]
-fn leader_keeps_previous_value_when_proclaim_is_refused() {
+fn leader_keeps_previous_value_when_proclaim_is_rejected() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     harness.proclaim(0, "two").reject(0).proclaim(0, "three").respond_to_all(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
@@ -654,10 +662,10 @@ fn leader_keeps_previous_value_when_proclaim_is_refused() {
 }
 
 #[test]
-fn refused_value_is_not_written_by_delayed_attempt() {
+fn rejected_value_is_not_written_by_delayed_attempt() {
     for is_executed in [false, true] {
         let mut harness = Harness::new();
-        harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+        harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
         harness.proclaim(0, "two");
         let delayed_request = harness.clients[0].requests[0].2.clone();
         harness.lose_response(0, is_executed).wake(0).reject(0).check(expect![[r#"
@@ -690,9 +698,9 @@ fn refused_value_is_not_written_by_delayed_attempt() {
 }
 
 #[test]
-fn request_is_retried_after_brief_reply_without_results() {
+fn request_is_retried_after_reply_summary_without_results() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).respond(0).clear();
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond(0).clear();
     harness.respond_with_summary(0).wake(0).respond_to_all(0).check(expect![[r#"
         > a gets a brief answer
           Retrying { why: "done; the results were too long to cache for a retry" }
@@ -707,12 +715,12 @@ fn request_is_retried_after_brief_reply_without_results() {
 }
 
 #[test]
-fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
+fn a_lock_survives_an_outage_in_which_only_another_cluster_responds() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).respond_to_all(0);
-    harness.start(claim(Some(Target::lock("lock")), 2)).respond_to_all(1).clear();
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0);
+    harness.start(new_request(Some(Target::lock("lock")), 2)).respond_to_all(1).clear();
     for client in [0, 1] {
-        harness.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
+        harness.wake(client).fail_unexecuted(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
         harness.wake(client).respond_to_all(client);
     }
     harness.check(expect![[r#"
@@ -743,9 +751,9 @@ fn zero_ttl_leaves_time_for_the_grant() {
 }
 
 #[test]
-fn a_late_answer_does_not_revive_a_claim_and_a_claim_finishes_once() {
+fn a_late_reply_does_not_revive_a_lease_and_the_request_finishes_once() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).respond_to_all(0).wake(0).clear();
+    harness.start(new_request(None, 1)).respond_to_all(0).wake(0).clear();
     harness.now = Time::ZERO + Nanos::millis(8910);
     harness.respond_to_all(0).release(0).check(expect![[r#"
         > a gets an answer
@@ -761,7 +769,7 @@ fn a_late_answer_does_not_revive_a_claim_and_a_claim_finishes_once() {
 fn a_recipe_reads_again_when_its_current_watch_ends() {
     let mut harness = Harness::new();
     harness
-        .start(claim(Some(Target::lock("lock")), 1))
+        .start(new_request(Some(Target::lock("lock")), 1))
         .respond_to_all(0)
         .start(Observer::new(b"lock"))
         .respond_to_all(1)
@@ -791,7 +799,7 @@ fn a_recipe_reads_again_when_its_current_watch_ends() {
 #[test]
 fn a_leader_whose_key_was_recreated_has_lost() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
     let key = harness.keys().remove(0).into_bytes();
     harness.change(Operation::delete(&key)).change(Operation::put(&key, b"other")).proclaim(0, "two").respond(0);
     assert!(harness.script.contains("Ended(Lost)"), "{}", harness.script);
@@ -805,7 +813,7 @@ fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
     for number in 0..=4 * PERMITS_MAX {
         harness.change(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
     }
-    harness.start(claim(Some(Target::lock("pool")), 1)).respond(0).respond(0).respond(0);
+    harness.start(new_request(Some(Target::lock("pool")), 1)).respond(0).respond(0).respond(0);
     assert!(harness.script.contains("the number of permits is 2"), "{}", harness.script);
 }
 
@@ -844,6 +852,6 @@ fn a_contender_wins_once_its_key_is_first_in_the_queue_and_has_the_new_value() {
 #[should_panic(expected = "permits, not 1001")]
 fn a_semaphore_has_at_most_a_thousand_permits() {
     for permits in [1000, 1001] {
-        claim(Some(Target::semaphore("pool", permits)), 1);
+        new_request(Some(Target::semaphore("pool", permits)), 1);
     }
 }

@@ -1,9 +1,9 @@
 //! An index that finds the changes for a watch without visiting the changes of other keys.
 //!
-//! The history is divided into aligned blocks of three sizes. A block is *sorted* once reads have passed it so often
-//! that sorting costs no more than they did. From then on, a binary search finds the changes for any interval of keys.
-//! So writes pay nothing for the index, and a single reader very little. Blocks ignore the bounds of revisions, so they
-//! serve one large revision as well as many small ones.
+//! The history is divided into aligned blocks of three sizes. A block is *sorted* once reads have scanned it so often
+//! that sorting costs no more than those scans did. From then on, a binary search finds the changes for any interval of
+//! keys. So the index costs writes nothing, and a single reader very little. Blocks ignore the boundaries of revisions,
+//! so they serve one large revision as well as many small ones.
 //!
 //! The index is a cache, and not a part of the replicated state.
 
@@ -12,10 +12,10 @@ use crate::{Watch, WorkLimits};
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use iosdb_core::work::{self, Meter, Work};
 
-/// A block with more matches is searched in smaller blocks, because the reader may have room for only a few events.
+/// A block with more matches is searched in smaller blocks, because the reader may accept only a few events.
 const MATCHES_MAX: usize = 64;
 
-/// The blocks that reads have passed, by their first position and the logarithm of their size.
+/// The blocks that reads have scanned, by their first position and the base-2 logarithm of their size.
 pub(super) type Blocks = BTreeMap<(u64, u32), Block>;
 
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ pub(super) enum Block {
 /// block, so that the reader can stop between two searches.
 pub(in crate::store) struct Candidates<'w> {
     watch: &'w Watch<'w>,
-    /// The logarithms of the sizes of blocks, in descending order.
+    /// The base-2 logarithms of the block sizes, in descending order.
     levels: [u32; 3],
     sort_work_max: Work,
     /// The remaining matches in the last block, in descending order.
@@ -44,7 +44,8 @@ pub(in crate::store) struct Candidates<'w> {
 
 impl<'w> Candidates<'w> {
     pub fn new(watch: &'w Watch<'w>, Position(position): Position, limits: &WorkLimits) -> Self {
-        // The sizes follow a limit that the simulator lowers. By default they are 16384, 1024 and 64.
+        // The sizes are derived from a limit that the simulator lowers, so that it exercises the index too. By default
+        // they are 16384, 1024 and 64.
         let top = limits.scanned_changes.clamp(4, u16::MAX.into()).ilog2() + 1;
         let levels = [top, top * 5 / 7, top * 3 / 7];
         Self { watch, levels, sort_work_max: limits.request_work / 4, matches: Vec::new(), position }
@@ -60,7 +61,7 @@ impl<'w> Candidates<'w> {
         for level in
             self.levels.into_iter().filter(|level| start.trailing_zeros() >= *level && start + (1 << level) <= end)
         {
-            history.pass_block(start, level, self.sort_work_max, meter);
+            history.record_block_scan(start, level, self.sort_work_max, meter);
             if let Some(matches) = history.search_block(start, level, self.watch, meter) {
                 self.matches = matches;
                 self.position = start + (1 << level);
@@ -79,8 +80,8 @@ impl Change {
 }
 
 impl History {
-    /// Counts a pass of a block, and sorts the block if that has become worthwhile.
-    fn pass_block(&mut self, start: u64, level: u32, work_max: Work, meter: &Meter) {
+    /// Counts a scan of a block, and sorts the block if that has become worthwhile. A sort costs about `level` scans.
+    fn record_block_scan(&mut self, start: u64, level: u32, work_max: Work, meter: &Meter) {
         meter.charge(work::VISIT);
         match self.blocks.entry((start, level)).or_insert(Block::Unsorted { passes: 0 }) {
             Block::Unsorted { passes } if *passes < level => *passes += 1,
@@ -125,7 +126,7 @@ impl History {
             let found = rest.iter().take_while(|offset| watch.keys.contains(key(offset)));
             matches.extend(found.filter(|offset| **offset > 0).take(MATCHES_MAX + 1).map(position));
         }
-        matches.sort_unstable_by(|one, other| other.cmp(one));
+        matches.sort_unstable_by(|left, right| right.cmp(left));
         (matches.len() <= MATCHES_MAX).then_some(matches)
     }
 }
@@ -145,7 +146,7 @@ mod tests {
                 let key = Key::new(if (1..=matches).contains(&offset) { b"a" } else { b"b" });
                 history.push(Revision(1), key, None, false, Default::default());
             }
-            (0..8).for_each(|_| history.pass_block(0, 7, Work::MAX, &meter));
+            (0..8).for_each(|_| history.record_block_scan(0, 7, Work::MAX, &meter));
             history.search_block(0, 7, &Watch::new(Keys::One(b"a")), &meter).map(|positions| positions.len())
         };
         assert_eq!([MATCHES_MAX, MATCHES_MAX + 1].map(found), [Some(MATCHES_MAX), None]);

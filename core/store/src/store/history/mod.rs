@@ -47,6 +47,7 @@ pub(super) struct Position(pub u64);
 impl Position {
     pub const NONE: Position = Position(u64::MAX);
 
+    /// The position `distance` changes earlier. A distance of 0 encodes a missing link, and yields `None`.
     fn back(self, distance: u32) -> Option<Self> {
         if distance == 0 { None } else { self.0.checked_sub(u64::from(distance)).map(Position) }
     }
@@ -124,8 +125,8 @@ struct Chunk {
     /// `None` marks a freed change.
     changes: Vec<Option<Change>>,
     links: Vec<Links>,
-    /// The sums of the weights and of the hashes of all changes that were added. With them, a compaction can forget the
-    /// whole chunk without visiting each change.
+    /// The sums of the weights and of the hashes of all changes that were added. With them, a compaction can account
+    /// for the whole chunk without visiting each change.
     bytes: u64,
     fingerprint: u64,
 }
@@ -146,15 +147,17 @@ pub(super) struct History {
     end: u64,
     compacted: Revision,
     deleted_keys: Deletions,
-    /// Watches read only between requests, so a rollback never removes a change of a block.
+    /// The index for watches. Watches read only between requests, so a rollback never removes a change that is in a
+    /// block.
     blocks: Blocks,
     bytes: u64,
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
     unwritten: Range<u64>,
+    /// The sum of the hashes of the changes in `unwritten`.
     unwritten_sum: u64,
-    /// The positions that a check in progress has yet to visit, and the sum of their hashes. The sum is unknown once a
-    /// compaction has overtaken the check.
+    /// The positions that the scrub in progress has yet to visit, and the sum of their hashes. The sum is unknown once
+    /// a compaction has overtaken the scrub.
     unchecked: Option<(Range<u64>, Option<u64>)>,
     /// The changes at the start of `unwritten` that were compacted and freed after the snapshot began. They are moved
     /// here from their chunks, so that a slow snapshot does not keep later changes from being freed.
@@ -309,7 +312,10 @@ impl History {
 
     /// The links of the change that `position` skips to, if that change is in memory.
     fn links_after_skip(&self, position: Position) -> Option<&Links> {
-        position.back(self.links(position).skip).filter(|it| it.0 >= self.freed_until).map(|it| self.links(it))
+        position
+            .back(self.links(position).skip)
+            .filter(|target| target.0 >= self.freed_until)
+            .map(|target| self.links(target))
     }
 
     /// The absent keys that were deleted at `oldest` or later, starting at `from`, each with the deletion's position.
@@ -379,7 +385,7 @@ impl History {
         let chunk = self.chunks.back_mut().expect("the chunk of this position exists");
         chunk.changes.push(Some(change));
         chunk.links.push(links);
-        chunk.bytes = chunk.bytes + weight;
+        chunk.bytes += weight;
         chunk.fingerprint = chunk.fingerprint.wrapping_add(hash);
         self.end += 1;
     }
@@ -402,9 +408,9 @@ impl History {
         let earlier = self.links_mut(previous);
         earlier.next = distance;
         let Links { skip, skip_count, .. } = *earlier;
-        let equal = self.links_after_skip(previous).filter(|further| further.skip_count == skip_count);
-        let joined = equal.and_then(|further| distance.checked_add(skip)?.checked_add(further.skip));
-        let (skip, skip_count) = joined.map_or((distance, 1), |skip| (skip, 2 * skip_count + 1));
+        let equal_skip = self.links_after_skip(previous).filter(|further| further.skip_count == skip_count);
+        let joined_distance = equal_skip.and_then(|further| distance.checked_add(skip)?.checked_add(further.skip));
+        let (skip, skip_count) = joined_distance.map_or((distance, 1), |skip| (skip, 2 * skip_count + 1));
         Links { next: 0, previous: distance, skip, skip_count }
     }
 
@@ -416,7 +422,7 @@ impl History {
         self.end -= 1;
         let weight = change.weight();
         let hash = change.hash(self.end);
-        chunk.bytes = chunk.bytes - weight;
+        chunk.bytes -= weight;
         chunk.fingerprint = chunk.fingerprint.wrapping_sub(hash);
         if chunk.changes.is_empty() {
             self.chunks.pop_back();
@@ -506,8 +512,9 @@ impl History {
         audit::compare("hash of the history", self.fingerprint, fingerprint)
     }
 
-    /// Bypasses the hashes, for [`super::Store::flip_bit`].
-    pub fn pick(&mut self, choice: usize) -> Option<&mut Change> {
+    /// Mutable access to the retained change `choice`, modulo their number. It bypasses the hashes, so that
+    /// [`super::Store::flip_bit`] can simulate memory corruption.
+    pub fn item_to_corrupt(&mut self, choice: usize) -> Option<&mut Change> {
         let position = self.first + (choice as u64).checked_rem(self.end - self.first)?;
         let chunk = &mut self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize];
         chunk.changes[(position % CHUNK_SIZE) as usize].as_mut()
@@ -515,24 +522,24 @@ impl History {
 
     // ---- Compaction.
 
-    /// Forgets the changes before this revision.
+    /// Marks the changes before this revision as compacted. [`History::free`] frees their memory later.
     pub fn compact(&mut self, revision: Revision) {
         let is_before =
-            |history: &Self, position| history.get(Position(position)).is_some_and(|it| it.revision < revision);
+            |history: &Self, position| history.get(Position(position)).is_some_and(|change| change.revision < revision);
         while is_before(self, self.first) {
             if self.first.is_multiple_of(CHUNK_SIZE) && is_before(self, self.first + CHUNK_SIZE - 1) {
                 let Chunk { bytes, fingerprint, .. } =
                     self.chunks[(self.first / CHUNK_SIZE - self.first_chunk) as usize];
-                self.forget(CHUNK_SIZE, bytes, fingerprint);
+                self.mark_compacted(CHUNK_SIZE, bytes, fingerprint);
             } else {
                 let change = self.get(self.first()).expect("there is a change");
-                self.forget(1, change.weight(), change.hash(self.first));
+                self.mark_compacted(1, change.weight(), change.hash(self.first));
             }
         }
         self.compacted = revision;
     }
 
-    /// Forgets the oldest revisions until the history takes at most `bytes` bytes. Revision `latest` is always kept.
+    /// Compacts the oldest revisions until the history takes at most `bytes` bytes. Revision `latest` is always kept.
     pub fn trim(&mut self, bytes: u64, latest: Revision) {
         while (self.bytes > bytes || self.end - self.first > CHANGES_MAX)
             && let Some(Change { revision, .. }) = self.get(self.first())
@@ -543,7 +550,7 @@ impl History {
     }
 
     /// Marks the first `count` changes as compacted. `weight` and `hash` are their totals.
-    fn forget(&mut self, count: u64, weight: u64, hash: u64) {
+    fn mark_compacted(&mut self, count: u64, weight: u64, hash: u64) {
         self.bytes -= weight;
         self.compacted_bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_sub(hash);

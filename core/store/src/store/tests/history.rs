@@ -16,8 +16,9 @@ fn old_revisions_of_a_hot_key_are_found_quickly_and_correctly() {
     let mut harness = Harness::default();
     let last = 5_000;
     for value in 0..last {
-        let at = ApplyContext { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        harness.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
+        let context =
+            ApplyContext { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        harness.store.apply(&context, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
     }
     for value in (0..last).step_by(37).chain([last - 1]) {
         let revision = value + 2;
@@ -111,16 +112,16 @@ fn a_continuation_can_see_part_of_a_transaction_and_a_write_cannot_use_one_after
     harness.run(&[Operation::Compact { revision: Revision(4) }]);
     assert_eq!(query(&harness.store, continuation(2, 0)), "a=1@2.2.1");
     let mut reply = Vec::new();
-    let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
-    harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
+    let context = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    harness.store.apply(&context, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
     assert_eq!(Reply::decode(&reply), Ok(Reply::Rejected(ExecutionError::Compacted(Revision(4)))));
 }
 
 #[test]
 fn a_large_compaction_is_freed_in_steps() {
     let mut store = Store::new(Limits { compacted_bytes_max: 0, ..Limits::default() });
-    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-    let mut apply = |operation| store.apply(&at, &encode(&[operation]).unwrap(), &mut Vec::new());
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let mut apply = |operation| store.apply(&context, &encode(&[operation]).unwrap(), &mut Vec::new());
     (0..10_000).for_each(|_| apply(put(b"k", b"v")));
     apply(Operation::Compact { revision: Revision(9_000) });
     let mut steps = 1;
@@ -160,8 +161,9 @@ fn a_snapshot_notices_a_flipped_bit_in_a_current_or_past_value() {
         harness.run(&[put(b"k", b"1000")]);
         harness.store.entries.get_mut(b"k", xxh3_64(b"k")).unwrap().1.value = value.into();
         if is_replaced {
-            let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
-            harness.store.apply(&at, &encode_list(&[put(b"k", b"new")]), &mut Vec::new());
+            let context =
+                ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
+            harness.store.apply(&context, &encode_list(&[put(b"k", b"new")]), &mut Vec::new());
         }
         harness.store.snapshot_begin();
         while harness.store.snapshot_next(&mut Vec::new()) != Captured::End {}

@@ -33,15 +33,15 @@ impl Harness {
     /// Applies a request as a batch of its own, and checks the invariants.
     pub fn run_encoded(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
-        let at =
+        let context =
             ApplyContext { index: Index(self.index), position: 0, log_time: self.log_time, caller: Default::default() };
-        self.store.advance(&at);
+        self.store.advance(&context);
         let before = self.store.clone();
         let mut reply = b"earlier".to_vec();
-        self.store.apply(&at, request, &mut reply);
+        self.store.apply(&context, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Rejected(_)) {
-            // While a snapshot is being taken, the store may differ from `before`: the refused request may have saved
+            // While a snapshot is being taken, the store may differ from `before`: the rejected request may have saved
             // entries for the snapshot before the request was rolled back.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
@@ -72,7 +72,7 @@ pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
         Reply::Outcomes(outcomes) => outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "),
         Reply::Rejected(error) => format!("refused: {error}"),
-        Reply::Summary(brief) => format!("{brief}"),
+        Reply::Summary(summary) => format!("{summary}"),
     }
 }
 
@@ -100,8 +100,13 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
         OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => format!("{outcome:?}"),
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
         OperationReply::Changes(page) => {
-            let show = |it: TimestampedEvent<'_>| {
-                format!("{} at {} by {}", show_pair(&it.event.pair), it.timestamp.time.0, it.timestamp.author)
+            let show = |change: TimestampedEvent<'_>| {
+                format!(
+                    "{} at {} by {}",
+                    show_pair(&change.event.pair),
+                    change.timestamp.time.0,
+                    change.timestamp.author
+                )
             };
             page.changes.items().map(show).collect::<Vec<_>>().join(", ")
         }
@@ -243,7 +248,7 @@ fn put_can_keep_value_or_lease_and_return_previous_entry() {
 #[test]
 fn increment_adds_and_sequential_keys_are_unique() {
     let mut harness = Harness::default();
-    let add = |by| Operation::Increment { key: b"k", by };
+    let add = |delta| Operation::Increment { key: b"k", by: delta };
     harness.check(&[add(5)], 2, "5");
     harness.check(&[add(-7)], 3, "-2");
     harness.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
@@ -334,13 +339,13 @@ fn long_range_is_paginated_at_one_revision() {
     assert_eq!(show(&harness.run(&[put(b"z", b""), READ_ALL])), TOO_LARGE);
     assert_eq!(harness.store.get(b"z"), None);
     for key in 0..=WorkLimits::DEFAULT.range_keys as u32 {
-        let at = ApplyContext {
+        let context = ApplyContext {
             index: Index(harness.index),
             position: key,
             log_time: Time::ZERO,
             caller: Default::default(),
         };
-        harness.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
+        harness.store.apply(&context, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();
     let filtered =
@@ -410,8 +415,8 @@ fn single_key_reads_agree_with_range_reads_at_every_revision() {
 #[test]
 fn the_history_is_compacted_when_it_is_too_large() {
     let mut harness = Harness { store: Store { history_bytes: 10_000, ..Store::default() }, ..Harness::default() };
-    for nth in 0..1000_u32 {
-        harness.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
+    for number in 0..1000_u32 {
+        harness.run(&[put(format!("{}", number % 10).as_bytes(), &[b'v'; 100])]);
     }
     let compacted = harness.store.history.compacted();
     assert!((Revision(950)..Revision(970)).contains(&compacted), "{compacted}");
@@ -647,7 +652,7 @@ fn malformed_requests_are_rejected() {
         assert_eq!(encode(&[outer]).is_ok(), depth < DEPTH_MAX);
         nested = encode_list(&[outer]);
     }
-    // Invalid bytes that bypassed validation are refused when they are executed.
+    // Invalid bytes that bypassed validation are rejected when they are executed.
     let mut harness = Harness::default();
     let half_valid = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
     assert_eq!(show(&harness.run_encoded(&half_valid)), "refused: the bytes are not a request of the store");
@@ -684,13 +689,13 @@ fn a_watch_sees_each_change_once_and_in_order() {
     );
     let previous = Watch { previous: true, no_puts: true, ..all };
     assert_eq!(events(&mut harness.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
-    let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
-    assert_eq!(events(&mut harness.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
+    let single_key = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
+    assert_eq!(events(&mut harness.store, single_key, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
     assert_eq!(events(&mut harness.store, all, 6, 9999), "next 6");
     assert_eq!(events(&mut harness.store, all, 100, 9999), "next 100", "a watch waits for a future start revision");
     harness.run(&[Operation::Compact { revision: Revision(4) }]);
     assert_eq!(harness.store.oldest(), Revision(4));
-    assert_eq!(events(&mut harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
+    assert_eq!(events(&mut harness.store, single_key, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
     harness.store.scan_changes(Revision(5), &mut |revision, _, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);

@@ -14,8 +14,8 @@ const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos
 /// A store with the key `n`, a lease, and `megabytes` filler keys of 1 MiB each. Their names begin with `j`.
 fn full_store(megabytes: u8) -> Harness {
     let mut store = Store::new(Limits { quota_bytes: QUOTA, ..Limits::default() });
-    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-    let mut apply = |operation: Operation<'_>| store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
+    let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let mut apply = |operation: Operation<'_>| store.apply(&context, &encode_list(&[operation]), &mut Vec::new());
     apply(put(b"n", b"9"));
     apply(Operation::Grant { lease: LEASE, ttl: Nanos::secs(60) });
     (0..megabytes).for_each(|number| apply(put(&[b'j', number], &vec![0; 1 << 20])));
@@ -60,11 +60,11 @@ fn the_quota_blocks_only_growth() {
 #[test]
 fn reserve_is_bounded_and_reclaimed() {
     let mut harness = full_store(1);
-    let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let context = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
-        let verdict = harness.store.check_quota(Default::default(), &request);
-        verdict.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
+        let admission = harness.store.check_quota(Default::default(), &request);
+        admission.inspect(|()| harness.store.apply(&context, &request, &mut Vec::new())).is_ok()
     });
     assert_eq!(admitted.count(), 1031, "the reserve is 256 KiB");
     assert_eq!(admit(&harness, &[GRANT]), FULL);
@@ -77,10 +77,10 @@ fn reserve_is_bounded_and_reclaimed() {
 
 /// Executes a request without admission. Returns whether it fails at the ceiling.
 fn hits_ceiling(store: &mut Store, operations: &[Operation<'_>]) -> bool {
-    let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let context = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut reply = Vec::new();
     let bytes = store.bytes();
-    store.apply(&at, &encode_list(operations), &mut reply);
+    store.apply(&context, &encode_list(operations), &mut reply);
     let is_full = reply[1..] == encode_list(&[ExecutionError::Full(QUOTA)])[..];
     assert!(!is_full || store.bytes() == bytes);
     is_full
@@ -140,7 +140,7 @@ fn alarms_are_bounded() {
 }
 
 #[test]
-fn only_the_first_keys_of_a_deletion_make_room() {
+fn only_the_first_keys_of_a_deletion_count_as_freed_space() {
     let mut harness = full_store(0);
     (0..200).for_each(|number| _ = harness.run(&[put(&[b'j', number], b"")]));
     let delete = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };

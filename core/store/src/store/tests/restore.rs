@@ -19,9 +19,9 @@ fn configuration() -> Configuration {
 }
 
 fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<CommandResult> {
-    let mut answers = Vec::new();
-    machine.apply(machine.applied().next(), batch, &mut vec![], &mut answers);
-    answers
+    let mut results = Vec::new();
+    machine.apply(machine.applied().next(), batch, &mut vec![], &mut results);
+    results
 }
 
 /// Registers a session and executes each operation in it as a request of its own, one millisecond apart.

@@ -17,9 +17,9 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         index = index.next();
         let mut batch = BatchBuilder::default();
         batch.push(&command);
-        let mut answers = Vec::new();
-        machine.apply(index, &batch.finish(Timestamp::without_leader(Time(0))), &mut out, &mut answers);
-        answers.remove(0)
+        let mut results = Vec::new();
+        machine.apply(index, &batch.finish(Timestamp::without_leader(Time(0))), &mut out, &mut results);
+        results.remove(0)
     };
     let CommandResult::Registered { session, .. } = apply(&mut machine, Command::Register) else {
         panic!("registration must succeed")
@@ -44,16 +44,16 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         else {
             panic!("the first attempt must be executed")
         };
-        let again = apply(&mut machine, request(sequence, payload));
-        let brief = crate::Reply::Summary(crate::ReplySummary::Done { succeeded: sequence % 2 == 0 });
-        let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
-            panic!("{again:?}")
+        let retry_result = apply(&mut machine, request(sequence, payload));
+        let summary = crate::Reply::Summary(crate::ReplySummary::Done { succeeded: sequence % 2 == 0 });
+        let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = retry_result else {
+            panic!("{retry_result:?}")
         };
         assert_eq!(revision_again, revision);
         if sequence < 34 {
             assert!(reply_again == reply, "{sequence}: the reply fits into the cache");
         } else {
-            assert_eq!(crate::Reply::decode(&reply_again), Ok(brief), "{sequence}");
+            assert_eq!(crate::Reply::decode(&reply_again), Ok(summary), "{sequence}");
         }
     }
     assert_eq!(machine.service().get(b"n").unwrap().0, b"19", "each increment was executed once");

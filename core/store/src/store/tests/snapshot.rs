@@ -33,8 +33,8 @@ struct Workload<S> {
 
 impl<S: Service> Workload<S> {
     fn new(service: S, seed: u64) -> Self {
-        let draft = ConfigurationSpec { session_ttl: Nanos::millis(500), ..ConfigurationSpec::default() };
-        let configuration = Configuration::new(draft).unwrap();
+        let spec = ConfigurationSpec { session_ttl: Nanos::millis(500), ..ConfigurationSpec::default() };
+        let configuration = Configuration::new(spec).unwrap();
         Self {
             machine: Machine::new(service, configuration.session_ttl()),
             history: ConfigurationHistory::new(configuration),
@@ -62,12 +62,12 @@ impl<S: Service> Workload<S> {
         if self.sessions.is_empty() || self.random_below(6) == 0 {
             return Command::Register;
         }
-        let pick = self.random_below(self.sessions.len() as u64) as usize;
-        let (session, sequence) = self.sessions[pick];
+        let session_index = self.random_below(self.sessions.len() as u64) as usize;
+        let (session, sequence) = self.sessions[session_index];
         if self.random_below(20) == 0 {
             return Command::Close { session };
         }
-        self.sessions[pick].1 += 1;
+        self.sessions[session_index].1 += 1;
         let key = vec![b'k'; 1 + self.random_below(30) as usize];
         let value = vec![b'v'; self.random_below(90) as usize];
         let payload = match self.random_below(4) {
@@ -82,10 +82,10 @@ impl<S: Service> Workload<S> {
 
     fn apply_batch(&mut self, batch: &Batch) {
         let index = self.machine.applied().next();
-        let mut answers = vec![];
-        self.machine.apply(index, batch, &mut vec![], &mut answers);
-        for answer in answers {
-            if let CommandResult::Registered { session, .. } = answer {
+        let mut results = vec![];
+        self.machine.apply(index, batch, &mut vec![], &mut results);
+        for result in results {
+            if let CommandResult::Registered { session, .. } = result {
                 self.sessions.push((session, 0));
             }
         }
@@ -192,12 +192,12 @@ fn corrupt_snapshot_stream_is_rejected() {
         restorer.and_then(|restorer| restorer.finish(index, state_hash)).is_ok()
     };
     assert!(is_accepted(&whole));
-    for at in 0..whole.len() {
-        assert!(!is_accepted(&whole[..at]), "cut at {at}");
+    for offset in 0..whole.len() {
+        assert!(!is_accepted(&whole[..offset]), "cut at {offset}");
         for bit in [0, 3, 7] {
-            let mut bad = whole.clone();
-            bad[at] ^= 1 << bit;
-            assert!(!is_accepted(&bad), "bit {bit} of byte {at}");
+            let mut corrupted = whole.clone();
+            corrupted[offset] ^= 1 << bit;
+            assert!(!is_accepted(&corrupted), "bit {bit} of byte {offset}");
         }
     }
     let mut longer = whole.clone();

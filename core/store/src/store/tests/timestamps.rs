@@ -1,4 +1,4 @@
-//! Tests of stamps. A stamp is the time and the author of a change.
+//! Tests of the timestamps of changes, which consist of the time and the author.
 //!
 //! The many kinds of history reads are not tested here, because the simulator checks them against its model.
 
@@ -13,11 +13,11 @@ fn client(host: u8, program: &str) -> Caller {
 /// Applies a batch whose time of day and log time are both `millis`.
 fn run(store: &mut Store, millis: u64, caller: &Caller, operation: Operation<'_>) -> String {
     let log_time = Time::ZERO + Nanos::millis(millis);
-    let at = ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() };
+    let context = ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() };
     let mut reply = vec![];
     store.set_time_of_day(UnixTime(millis), None);
-    store.advance(&at);
-    store.apply(&at, &encode_list(&[operation]), &mut reply);
+    store.advance(&context);
+    store.apply(&context, &encode_list(&[operation]), &mut reply);
     assert_eq!(store.audit(), Ok(()));
     show(&reply)
 }
@@ -110,7 +110,7 @@ fn a_timestamp_adds_at_most_16_bytes_to_a_change() {
     // A change that creates a key also adds an `Entry`, so the cost is 8 bytes in the change plus 8 in the entry.
     assert_eq!(size_of::<Option<Change>>() - size_of::<Option<PlainChange>>(), 8);
     assert_eq!(size_of::<Entry>() - size_of::<PlainEntry>(), 8);
-    // In a snapshot, a change has its own stamp and that of the previous entry.
+    // In a snapshot, a change has its own timestamp and that of the previous entry.
     assert_eq!(2 * size_of::<PackedTimestamp>(), 14);
 }
 

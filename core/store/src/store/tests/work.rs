@@ -1,4 +1,4 @@
-//! Requests whose work is far above their size.
+//! Tests of the work limits, with small requests that cause much work.
 
 use super::*;
 use iosdb_core::{
@@ -9,7 +9,7 @@ use iosdb_core::{
 const DELETE_ALL: Operation<'_> = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
 
 /// A hundred keys of `length` bytes with values of the same length.
-fn filled(length: usize, request_work: Work) -> Harness {
+fn filled_store(length: usize, request_work: Work) -> Harness {
     let mut harness = Harness::default();
     let keys: Vec<_> = (1..=100).map(|key| vec![key; length]).collect();
     harness.run(&keys.iter().map(|key| Operation::put(key, key)).collect::<Vec<_>>());
@@ -24,23 +24,24 @@ fn long_keys_and_values_count_against_the_limit_of_a_write() {
     let compare = Operation::If { compares: List::new(&compares), then: List::new(b""), otherwise: List::new(b"") };
     let sort = Range { limit: 1, order: Order { by: SortBy::Value, descending: false }, ..Range::new(Keys::ALL) };
     for operation in [DELETE_ALL, compare, Operation::Range(sort)] {
-        let is_rejected = |length| show(&filled(length, 150_000).run(&[Operation::AllowLarge, operation])) == TOO_LARGE;
+        let is_rejected =
+            |length| show(&filled_store(length, 150_000).run(&[Operation::AllowLarge, operation])) == TOO_LARGE;
         assert_eq!([1, 4000].map(is_rejected), [false, true], "{operation:?}");
     }
 }
 
 #[test]
 fn a_range_hashes_only_the_values_that_it_pays_for() {
-    // The damage shows whether the second value is hashed.
+    // Corrupt the second value, so that `is_corrupt` reveals whether the read has hashed it.
     let key = [2; 4000];
     let is_hashed = |range: Range<'_>, reply_bytes| {
-        let mut store = filled(4000, 100_000_000).store;
+        let mut store = filled_store(4000, 100_000_000).store;
         store.entries.get_mut(&key, xxh3_64(&key)).unwrap().1.value = [0; 4000].into();
         store.work_limits.reply_bytes = reply_bytes;
         store.query(&encode_list(&[Operation::Range(range)]), &mut Vec::new());
         store.is_corrupt()
     };
-    let sorted = |by, range| Range { order: Order { by, descending: false }, ..range };
+    let sorted = |sort_by, range| Range { order: Order { by: sort_by, descending: false }, ..range };
     for range in [Range::new(Keys::ALL), sorted(SortBy::Version, Range::new(Keys::ALL))] {
         assert_eq!([10_000, 20_000].map(|bytes| is_hashed(range, bytes)), [false, true]);
     }
@@ -50,7 +51,7 @@ fn a_range_hashes_only_the_values_that_it_pays_for() {
 
 #[test]
 fn a_read_that_is_out_of_work_continues_at_its_revision() {
-    let mut harness = filled(4000, 100_000);
+    let mut harness = filled_store(4000, 100_000);
     let mut counts = Vec::new();
     let range = Range { part: Part::Keys, ..Range::new(Keys::ALL) };
     let mut next = encode(&[Operation::Range(range)]).ok();
@@ -67,7 +68,7 @@ fn a_read_that_is_out_of_work_continues_at_its_revision() {
 
 #[test]
 fn a_lease_takes_no_more_keys_than_one_request_could_delete() {
-    let mut harness = filled(1, 10_000);
+    let mut harness = filled_store(1, 10_000);
     let lease = LeaseId(1);
     harness.run(&[Operation::Grant { lease, ttl: TTL_MIN }]);
     for key in 1..=20 {
@@ -83,7 +84,7 @@ fn a_lease_takes_no_more_keys_than_one_request_could_delete() {
 #[test]
 fn the_work_of_a_write_does_not_depend_on_compacted_deletions() {
     let work = |compacted_bytes_max| {
-        let mut harness = filled(1, 1_000_000);
+        let mut harness = filled_store(1, 1_000_000);
         harness.store.limits.compacted_bytes_max = compacted_bytes_max;
         for operation in [DELETE_ALL, put(b"a", b""), Operation::Compact { revision: Revision(4) }] {
             harness.run(&[operation]);
@@ -103,11 +104,11 @@ fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     let mut machine = Machine::new(harness.store, Nanos::secs(10));
     let mut apply = |index, commands: &[Command]| {
         let mut batch = BatchBuilder::default();
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         commands.iter().for_each(|command| batch.push(command));
         let batch = batch.finish(iosdb_core::Timestamp::without_leader(Time::ZERO));
-        machine.apply(Index(index), &batch, &mut Vec::new(), &mut answers);
-        answers
+        machine.apply(Index(index), &batch, &mut Vec::new(), &mut results);
+        results
     };
     let CommandResult::Registered { session, .. } = apply(1, &[Command::Register])[0] else { panic!("no session") };
     let put =
@@ -115,13 +116,14 @@ fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     let request =
         |number| Command::Request { session, sequence: Sequence(number), acked: Sequence(0), payload: put.clone() };
     let puts: Vec<_> = (1..=30).map(request).collect();
-    let refused = |index| apply(index, &puts).iter().filter(|answer| **answer == CommandResult::Overloaded).count();
-    assert_eq!([2, 3, 4].map(refused), [20, 10, 0]);
+    let count_rejected =
+        |index| apply(index, &puts).iter().filter(|result| **result == CommandResult::Overloaded).count();
+    assert_eq!([2, 3, 4].map(count_rejected), [20, 10, 0]);
 }
 
 #[test]
 fn a_request_with_a_long_dry_run_is_expected_to_reach_the_limit() {
-    let store = filled(4000, 100_000_000).store;
+    let store = filled_store(4000, 100_000_000).store;
     let compares =
         encode_list(&[Compare { keys: Keys::ALL, relation: Relation::NotEqual, target: Target::Value(&[0; 4000]) }]);
     let compare = Operation::If { compares: List::new(&compares), then: List::new(b""), otherwise: List::new(b"") };

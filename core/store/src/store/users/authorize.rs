@@ -1,8 +1,8 @@
 //! Authorization, as a pure function of the state, the caller and the action.
 //!
-//! A request needs the rights of all its operations, in both branches of each transaction, so the verdict does not
-//! depend on any value. Each `match` that picks the rule for an operation has no wildcard arm, so a new operation
-//! does not compile without a rule.
+//! A request needs the permissions for all its operations, in both branches of each transaction, so the decision does
+//! not depend on any stored value. Each `match` that picks the rule for an operation has no wildcard arm, so a new
+//! operation does not compile without a rule.
 
 use super::{
     User, Users,
@@ -83,12 +83,20 @@ impl Store {
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
         meter.charge(user.roles.len() as Work * work::VISIT);
-        let (merged, checked_leases, denial) = Default::default();
-        let mut check = Check { store: self, name, user, roles, meter, merged, checked_leases, denial };
+        let mut check = Check {
+            store: self,
+            name,
+            user,
+            roles,
+            meter,
+            merged: OnceCell::new(),
+            checked_leases: BTreeSet::new(),
+            denial: OnceCell::new(),
+        };
         let is_allowed = match action {
             Action::Request(request) => check.allows_all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.may_read(watch.keys)),
-            Action::Use(right) => check.has_permission(right),
+            Action::Use(permission) => check.has_permission(permission),
         };
         check.denial.into_inner().filter(|_| !is_allowed).map_or(Ok(is_allowed), Err)
     }
@@ -99,12 +107,12 @@ fn allows_member(action: Action<'_>) -> bool {
     match action {
         _ if matches!(auth_request(action), Some(AuthRequest::TokenTtl | AuthRequest::SetTokenTtl(_))) => true,
         Action::Request(request) => {
-            List::new(request).into_iter().all(|it| matches!(it, Some(Operation::Compact { .. })))
-// A gateway waits for the leader's state with this read, before it repeats a refused write.
+            List::new(request).into_iter().all(|operation| matches!(operation, Some(Operation::Compact { .. })))
+// A gateway sends an empty transaction to catch up with the leader's state, before it retries a rejected write.
 || *request == *crate::encode_list(&[crate::Transaction::default().operation()])
         }
         Action::Watch(_) => false,
-        Action::Use(right) => right == ClusterPermission::User,
+        Action::Use(permission) => permission == ClusterPermission::User,
     }
 }
 
@@ -120,15 +128,15 @@ struct Check<'s> {
     merged: OnceCell<Role>,
     /// The leases whose keys have been checked, and whether for writing. A request may name the same lease many times.
     checked_leases: BTreeSet<(LeaseId, bool)>,
-    /// Names the first right that is missing.
+    /// Names the first permission that is missing.
     denial: OnceCell<Denial>,
 }
 
 impl Check<'_> {
-    /// Records why the request is denied, and returns false. `why` follows the user's name.
+    /// Records why the request is denied, and returns false. In the message, `reason` follows the user's name.
     #[cold]
-    fn deny(&self, why: fmt::Arguments<'_>) -> bool {
-        self.denial.get_or_init(|| Denial::ForbiddenBecause(format!("the user {} {why}", self.name).into()));
+    fn deny(&self, reason: fmt::Arguments<'_>) -> bool {
+        self.denial.get_or_init(|| Denial::ForbiddenBecause(format!("the user {} {reason}", self.name).into()));
         false
     }
 
@@ -163,7 +171,7 @@ impl Check<'_> {
                     && self.allows_all(otherwise)
             }
             Operation::Refresh { leases } => {
-                leases.into_iter().all(|lease| lease.is_some_and(|it| self.owns(it) || self.may_use_lease(it)))
+                leases.into_iter().all(|lease| lease.is_some_and(|lease| self.owns(lease) || self.may_use_lease(lease)))
             }
             Operation::Sizes(query) => self.may_read(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
             Operation::PlanUndo(query) => self.may_read(query.keys),
@@ -183,7 +191,7 @@ impl Check<'_> {
         use AuthRequest::*;
         match request {
             Status | TokenTtl => true,
-            Check(right) => self.has_permission(right),
+            Check(permission) => self.has_permission(permission),
             ShowUser { name } | ShowLimits { subject: Subject::User, name } => name == self.name,
             ShowRole { name } | ShowLimits { subject: Subject::Role, name } => self.user.roles.contains(name),
             Quotas => self.has_permission(ClusterPermission::Monitor),
@@ -195,13 +203,15 @@ impl Check<'_> {
         }
     }
 
-    fn has_permission(&self, right: ClusterPermission) -> bool {
-        let implies_right = |granted| granted == right || right == ClusterPermission::Monitor;
-        right == ClusterPermission::User
-            || BUILT_IN_ROLES.iter().any(|(role, granted)| implies_right(*granted) && self.user.roles.contains(*role))
+    fn has_permission(&self, permission: ClusterPermission) -> bool {
+        let implies_permission = |granted| granted == permission || permission == ClusterPermission::Monitor;
+        permission == ClusterPermission::User
             || BUILT_IN_ROLES
                 .iter()
-                .any(|(role, granted)| *granted == right && self.deny(format_args!("lacks the role {role}")))
+                .any(|(role, granted)| implies_permission(*granted) && self.user.roles.contains(*role))
+            || BUILT_IN_ROLES
+                .iter()
+                .any(|(role, granted)| *granted == permission && self.deny(format_args!("lacks the role {role}")))
     }
 
     fn may_read(&self, keys: Keys<'_>) -> bool {
@@ -239,9 +249,9 @@ impl Check<'_> {
         self.store.users.owners.get(&lease.0) == Some(&self.user.id)
     }
 
-    /// As in etcd, a user who may write all keys of a lease may refresh it, revoke it and attach a key. For an empty
-    /// lease that would be everybody, so only its owner may. A lease that does not exist passes this check. The
-    /// execution of the operation then reports that the lease is missing.
+    /// As in etcd, a user who may write all keys of a lease may refresh it, revoke it and attach a key. For a lease
+    /// without keys that would include every user, so only its owner may use such a lease. A lease that does not exist
+    /// passes this check. The execution of the operation then reports that the lease is missing.
     fn may_use_lease(&mut self, lease: LeaseId) -> bool {
         let is_allowed = match self.store.users.owners.get(&lease.0) {
             Some(owner) if self.store.leases.first_key_from(lease, b"").is_none() => *owner == self.user.id,
@@ -263,9 +273,9 @@ impl Check<'_> {
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
             self.meter.charge(work::SEARCH);
             let Some(range) = self.interval_of(intervals, key.as_slice()) else {
-                // The key is not named, because the user may not know of it.
-                let right = if is_write { "write" } else { "read" };
-                return self.deny(format_args!("lacks the right to {right} all keys of the lease {lease}"));
+                // The message does not name the key, because the user may not be allowed to know that it exists.
+                let access_name = if is_write { "write" } else { "read" };
+                return self.deny(format_args!("lacks the right to {access_name} all keys of the lease {lease}"));
             };
             let Some(end) = &range.end else { break };
             from = end;

@@ -30,19 +30,20 @@ pub(super) fn describe_keys(keys: Keys<'_>) -> String {
     }
 }
 
-/// Summarizes a refused action: the name of the action's first operation, and the first key of that operation.
+/// Summarizes a denied action: the name of the action's first operation, and the first key of that operation.
 pub fn summarize(action: Action<'_>) -> Option<String> {
     let with_key = |name, key: &[u8]| format!("{name} {}", quoted(key));
     let request = match action {
         Action::Request(request) => request,
         Action::Watch(watch) => return Some(with_key("watch", Watch::from_bytes(watch)?.keys.first())),
-        Action::Use(right) => return Some(format!("a call that needs the right {right:?}")),
+        Action::Use(permission) => return Some(format!("a call that needs the right {permission:?}")),
     };
-    let is_flag = |it: &_| matches!(it, Some(Operation::AllowRewrites | Operation::AllowLarge));
-    // There are two flags. A longer search would let a stranger choose the cost of a refusal.
-    let operation = List::new(request).into_iter().take(3).find(|it| !is_flag(it))??;
+    let is_flag = |operation: &_| matches!(operation, Some(Operation::AllowRewrites | Operation::AllowLarge));
+    // Skip at most two operations, because there are only two flags. A longer search would let an unauthenticated
+    // client make its rejections arbitrarily expensive.
+    let operation = List::new(request).into_iter().take(3).find(|operation| !is_flag(operation))??;
     let detailed = match operation {
-        Operation::Auth(AuthRequest::Check(right)) => summarize(Action::Use(right)),
+        Operation::Auth(AuthRequest::Check(permission)) => summarize(Action::Use(permission)),
         Operation::Auth(change) if request.len() <= SHOWN_LENGTH => {
             // The names in the request are not validated. A line break in a name could forge a line of the audit log.
             describe_change(change).map(|text| text.replace(char::is_control, "?"))

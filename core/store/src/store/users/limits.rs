@@ -95,11 +95,12 @@ impl Users {
         }
         let of_user = self.limits_set_for(Subject::User, name);
         let of_roles: Vec<_> = user.roles.iter().map(|role| self.limits_set_for(Subject::Role, role)).collect();
-        let pick = |limit: fn(&UserLimits) -> _| Option::or(limit(&of_user), of_roles.iter().filter_map(limit).max());
+        let effective =
+            |limit: fn(&UserLimits) -> _| Option::or(limit(&of_user), of_roles.iter().filter_map(limit).max());
         UserLimits {
-            requests_per_second: pick(|it| it.requests_per_second),
-            watches: pick(|it| it.watches),
-            leases: pick(|it| it.leases),
+            requests_per_second: effective(|limits| limits.requests_per_second),
+            watches: effective(|limits| limits.watches),
+            leases: effective(|limits| limits.leases),
         }
     }
 
@@ -150,7 +151,8 @@ impl Store {
         let mut growth = BTreeMap::<_, i64>::new();
         for (_, change) in self.history.range(start..self.history.end()) {
             let key = &change.key;
-            if let Some(prefix) = quotas.prefix_of(key.as_slice()).filter(|it| quotas.used[*it] > quotas.limits[*it])
+            if let Some(prefix) =
+                quotas.prefix_of(key.as_slice()).filter(|prefix| quotas.used[*prefix] > quotas.limits[*prefix])
                 && seen.insert(key)
             {
                 let [before, after] = [change.before.as_ref(), self.entries.get(key.as_slice())]

@@ -53,23 +53,23 @@ impl Users {
     }
 
     /// Executes any request. After an error, nothing has changed.
-    pub fn execute(&mut self, request: AuthRequest<'_>, at: &ApplyContext) -> Result<AuthReply, AuthError> {
-        let token_end = at.log_time + self.token_ttl();
+    pub fn execute(&mut self, request: AuthRequest<'_>, context: &ApplyContext) -> Result<AuthReply, AuthError> {
+        let token_end = context.log_time + self.token_ttl();
         match request {
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
                 require(self.user(name).is_ok_and(|user| user.version == version), AuthError::InvalidToken)?;
                 self.tokens.issue(hash, Token { user: name.into(), version, end: token_end });
-                return Ok(AuthReply::Issued(at.index));
+                return Ok(AuthReply::Issued(context.index));
             }
             AuthRequest::RenewToken { hash } => {
-                let token = Token { end: token_end, ..self.token(&hash, at.log_time)?.clone() };
+                let token = Token { end: token_end, ..self.token(&hash, context.log_time)?.clone() };
                 self.tokens.insert(hash, token);
             }
             AuthRequest::Enable if self.status.is_enabled => {}
             AuthRequest::Disable if !self.status.is_enabled => {}
             _ if request.writes() => self.change(request)?,
-            _ => return self.query(request, at.log_time),
+            _ => return self.query(request, context.log_time),
         }
         Ok(AuthReply::Done)
     }

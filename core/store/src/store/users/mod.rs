@@ -51,7 +51,8 @@ struct User {
     roles: BTreeSet<String>,
 }
 
-pub(super) fn record(tag: u8, row: &[u8]) -> Option<Record<'static>> {
+/// Decodes a part of a snapshot as a [`Record`], if it holds the auth status, a user or a role.
+pub(super) fn decode_record(tag: u8, row: &[u8]) -> Option<Record<'static>> {
     match tag {
         STATUS => from_bytes(row).map(Record::Auth),
         USER => from_bytes(row).map(|(name, User { password, roles, .. })| Record::User {
@@ -128,21 +129,22 @@ impl Users {
         [users, roles, &mut tokens.table, token_ttl, owners, limits, &mut quotas.limits]
     }
 
-    /// Bypasses the hashes, for [`super::Store::flip_bit`].
-    pub fn pick_version(&mut self, choice: usize) -> Option<&mut u64> {
-        self.users.pick(choice).map(|user| &mut user.version)
+    /// Mutable access to the password version of user number `choice`. It bypasses the hashes, so that
+    /// [`super::Store::flip_bit`] can simulate memory corruption.
+    pub fn version_to_corrupt(&mut self, choice: usize) -> Option<&mut u64> {
+        self.users.item_to_corrupt(choice).map(|user| &mut user.version)
     }
 
     /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress.
-    pub fn capture(&mut self, should_start: bool) {
+    pub fn set_capturing(&mut self, should_start: bool) {
         self.captured_status = (should_start && self.status.revision > 0).then_some(self.status);
-        self.users.capture(should_start);
-        self.roles.capture(should_start);
-        self.tokens.table.capture(should_start);
-        self.owners.capture(should_start);
-        self.limits.capture(should_start);
-        self.quotas.limits.capture(should_start);
-        self.token_ttl.capture(should_start);
+        self.users.set_capturing(should_start);
+        self.roles.set_capturing(should_start);
+        self.tokens.table.set_capturing(should_start);
+        self.owners.set_capturing(should_start);
+        self.limits.set_capturing(should_start);
+        self.quotas.limits.set_capturing(should_start);
+        self.token_ttl.set_capturing(should_start);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -167,8 +169,8 @@ impl Users {
         let revision = self.status.revision;
         match tag {
             STATUS if revision == 0 => {
-                self.status =
-                    from_bytes(row).filter(|it: &AuthStatus| (1..SNAPSHOT_COUNTER_MAX).contains(&it.revision))?
+                self.status = from_bytes(row)
+                    .filter(|status: &AuthStatus| (1..SNAPSHOT_COUNTER_MAX).contains(&status.revision))?
             }
             _ if revision == 0 => return None,
             USER => {

@@ -43,7 +43,8 @@ impl Intervals {
         ranges.dedup_by(|next, merged| {
             let touches = merged.end.as_ref().is_none_or(|end| next.first <= *end);
             if touches {
-                merged.end = merged.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
+                merged.end =
+                    merged.end.take().zip(next.end.take()).map(|(merged_end, next_end)| merged_end.max(next_end));
             }
             touches
         });

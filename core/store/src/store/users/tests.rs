@@ -1,4 +1,5 @@
-//! Tests of users and rights, on a store with sessions. `NONINTERFERENCE_REQUESTS` sets the size of the random test.
+//! Tests of users and permissions, on a store with sessions. The environment variable `NONINTERFERENCE_REQUESTS` sets
+//! the size of the random test.
 
 use crate::{
     ChangeQuery, Compare, ExecutionError, Keys, List, Measure, Operation, OperationReply, Order, Part, Put, PutLease,
@@ -36,25 +37,26 @@ impl Harness {
     /// A store with authentication, and the users `root`, `ada` and `bob`. Each user has a role of the same name,
     /// without permissions.
     fn new() -> Self {
-        let mut it = Self { store: Store::default(), index: 0, now: Time::ZERO };
+        let mut harness = Self { store: Store::default(), index: 0, now: Time::ZERO };
         for name in ["root", "ada", "bob"] {
-            it.manage(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
-            it.manage(AuthRequest::AddRole { name }).unwrap();
-            it.manage(AuthRequest::GrantRole { user: name, role: name }).unwrap();
+            harness.manage(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
+            harness.manage(AuthRequest::AddRole { name }).unwrap();
+            harness.manage(AuthRequest::GrantRole { user: name, role: name }).unwrap();
         }
-        it.manage(AuthRequest::Enable).unwrap();
-        it
+        harness.manage(AuthRequest::Enable).unwrap();
+        harness
     }
 
     fn send(&mut self, caller: &Caller, request: &[u8]) -> Result<Vec<u8>, Denial> {
         self.index += 1;
-        let at = ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: caller.borrowed() };
-        self.store.advance(&at);
-        self.store.authorize(at.caller, Action::Request(request))?;
+        let context =
+            ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: caller.borrowed() };
+        self.store.advance(&context);
+        self.store.authorize(context.caller, Action::Request(request))?;
         let mut reply = Vec::new();
         match crate::check(request).unwrap() {
             Access::Read => self.store.query(request, &mut reply),
-            Access::Write => self.store.apply(&at, request, &mut reply),
+            Access::Write => self.store.apply(&context, request, &mut reply),
         }
         Ok(reply)
     }
@@ -64,7 +66,7 @@ impl Harness {
         self.send(&user(name), &encode_list(&[operation])).is_ok()
     }
 
-    /// Sends a request about users or tokens. Panics if `caller` has no right to send it.
+    /// Sends a request about users or tokens. Panics if `caller` has no permission to send it.
     fn send_request(&mut self, caller: &Caller, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
         AuthReply::from_reply(&self.send(caller, &request.to_bytes()).unwrap()).unwrap()
     }
@@ -93,68 +95,72 @@ const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Nanos::s
 
 #[test]
 fn root_cannot_be_removed_while_authentication_is_enabled() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let revoke = AuthRequest::RevokeRole { user: "root", role: "root" };
     for request in [AuthRequest::DeleteUser { name: "root" }, AuthRequest::DeleteRole { name: "root" }, revoke] {
-        assert_eq!(it.manage(request), Err(AuthError::RootIsNeeded));
+        assert_eq!(harness.manage(request), Err(AuthError::RootIsNeeded));
     }
-    it.manage(AuthRequest::Disable).unwrap();
-    it.manage(revoke).unwrap();
-    assert_eq!(it.manage(AuthRequest::Enable), Err(AuthError::NoRootRole));
+    harness.manage(AuthRequest::Disable).unwrap();
+    harness.manage(revoke).unwrap();
+    assert_eq!(harness.manage(AuthRequest::Enable), Err(AuthError::NoRootRole));
 }
 
 #[test]
 fn a_role_that_does_not_exist_cannot_be_granted() {
-    let mut it = Harness::new();
-    assert_eq!(it.manage(AuthRequest::GrantRole { user: "root", role: "absent" }), Err(AuthError::RoleNotFound));
+    let mut harness = Harness::new();
+    assert_eq!(harness.manage(AuthRequest::GrantRole { user: "root", role: "absent" }), Err(AuthError::RoleNotFound));
 }
 
 #[test]
 fn password_change_invalidates_logins_and_tokens() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
-    let check =
-        |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User));
-    assert_eq!(check(&it, &Caller::ANONYMOUS), Err(Denial::NoUser));
-    assert_eq!(check(&it, &user("root").rejected()), Err(Denial::Credentials));
-    assert_eq!(check(&it, &user("eve")).unwrap_err().kind(), Denial::Forbidden);
-    assert!(check(&it, &ada).is_ok() && it.issue(1).is_ok() && it.has_token(1));
-    it.manage(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
-    assert_eq!((check(&it, &ada), it.has_token(1)), (Err(Denial::Credentials), false));
-    assert_eq!(it.issue(2), Err(AuthError::InvalidToken));
-    assert!(!it.may("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })), "only members see hashes");
-    assert!(it.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(), "members may not read keys");
+    let check = |harness: &Harness, caller: &Caller| {
+        harness.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User))
+    };
+    assert_eq!(check(&harness, &Caller::ANONYMOUS), Err(Denial::NoUser));
+    assert_eq!(check(&harness, &user("root").rejected()), Err(Denial::Credentials));
+    assert_eq!(check(&harness, &user("eve")).unwrap_err().kind(), Denial::Forbidden);
+    assert!(check(&harness, &ada).is_ok() && harness.issue(1).is_ok() && harness.has_token(1));
+    harness.manage(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
+    assert_eq!((check(&harness, &ada), harness.has_token(1)), (Err(Denial::Credentials), false));
+    assert_eq!(harness.issue(2), Err(AuthError::InvalidToken));
+    assert!(!harness.may("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })), "only members see hashes");
+    assert!(
+        harness.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(),
+        "members may not read keys"
+    );
 }
 
 #[test]
 fn tokens_expire_and_are_bounded() {
-    let mut it = Harness::new();
-    assert!(it.issue(1).is_ok() && it.issue(2).is_ok());
-    it.now = Time(DEFAULT_TOKEN_TTL.0 - 1);
-    it.send_request(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
-    assert_eq!(it.store.next_expiry(), Some(Time(DEFAULT_TOKEN_TTL.0)));
-    it.now = Time(DEFAULT_TOKEN_TTL.0);
-    assert!(!it.has_token(1) && it.has_token(2));
+    let mut harness = Harness::new();
+    assert!(harness.issue(1).is_ok() && harness.issue(2).is_ok());
+    harness.now = Time(DEFAULT_TOKEN_TTL.0 - 1);
+    harness.send_request(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
+    assert_eq!(harness.store.next_expiry(), Some(Time(DEFAULT_TOKEN_TTL.0)));
+    harness.now = Time(DEFAULT_TOKEN_TTL.0);
+    assert!(!harness.has_token(1) && harness.has_token(2));
     for number in 0..20_000_u32 {
         let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
-        it.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+        harness.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
     }
-    assert_eq!((it.store.users.tokens.table.len(), it.has_token(2)), (16_385, true));
-    it.store.audit().unwrap();
+    assert_eq!((harness.store.users.tokens.table.len(), harness.has_token(2)), (16_385, true));
+    harness.store.audit().unwrap();
 }
 
 #[test]
 fn root_sets_the_lifetime_of_later_tokens() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let set = |seconds| AuthRequest::SetTokenTtl(Nanos::secs(seconds));
-    assert!(it.issue(1).is_ok() && !it.may("ada", Operation::Auth(set(5))));
-    assert_eq!(it.manage(set(1)), Err(AuthError::InvalidTokenTtl));
-    it.manage(set(5)).unwrap();
-    it.reload();
-    it.issue(2).unwrap();
+    assert!(harness.issue(1).is_ok() && !harness.may("ada", Operation::Auth(set(5))));
+    assert_eq!(harness.manage(set(1)), Err(AuthError::InvalidTokenTtl));
+    harness.manage(set(5)).unwrap();
+    harness.reload();
+    harness.issue(2).unwrap();
     for (seconds, is_valid) in [(4, true), (5, false)] {
-        it.now = Time::ZERO + Nanos::secs(seconds);
-        assert_eq!((it.has_token(1), it.has_token(2)), (true, is_valid));
+        harness.now = Time::ZERO + Nanos::secs(seconds);
+        assert_eq!((harness.has_token(1), harness.has_token(2)), (true, is_valid));
     }
 }
 
@@ -166,59 +172,62 @@ fn built_in_roles_give_their_permission_and_no_keys() {
         ("ios:backup", &[User, Monitor, Backup]),
         ("ios:operator", &[User, Monitor, Operate]),
     ] {
-        let mut it = Harness::new();
-        it.manage(AuthRequest::GrantRole { user: "ada", role }).unwrap();
+        let mut harness = Harness::new();
+        harness.manage(AuthRequest::GrantRole { user: "ada", role }).unwrap();
         let mut permissions = vec![User, Monitor, Backup, Operate, Root];
-        permissions.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
+        permissions
+            .retain(|permission| harness.store.authorize(user("ada").borrowed(), Action::Use(*permission)).is_ok());
         assert_eq!(permissions, expected);
         let report = BackupRequest::Report { time: UnixTime(1), warn_after: Nanos::ZERO };
         for request in [BackupRequest::Follow, BackupRequest::Read { position: 0, time: UnixTime(u64::MAX) }, report] {
-            let verdicts = ["ada", "bob"].map(|name| it.may(name, Operation::Backup(request)));
-            assert_eq!(verdicts, [role == "ios:backup", false]);
+            let decisions = ["ada", "bob"].map(|name| harness.may(name, Operation::Backup(request)));
+            assert_eq!(decisions, [role == "ios:backup", false]);
         }
-        assert!(!it.may("ada", Operation::get(b"a")) && !it.may("ada", Operation::Auth(AuthRequest::Disable)));
-        assert_eq!(it.manage(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
+        assert!(
+            !harness.may("ada", Operation::get(b"a")) && !harness.may("ada", Operation::Auth(AuthRequest::Disable))
+        );
+        assert_eq!(harness.manage(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
     }
 }
 
 #[test]
-fn a_lease_serves_its_owner_and_whoever_may_write_all_its_keys() {
-    let mut it = Harness::new();
-    ["ada", "bob"].into_iter().for_each(|role| it.permit(role, b"a", b"", Allow::ReadWrite));
+fn a_lease_can_be_used_by_its_owner_and_by_whoever_may_write_all_its_keys() {
+    let mut harness = Harness::new();
+    ["ada", "bob"].into_iter().for_each(|role| harness.permit(role, b"a", b"", Allow::ReadWrite));
     let ids = encode_list(&[LEASE]);
     let uses = [
         Operation::put_with_lease(b"a", b"", LEASE),
         Operation::Refresh { leases: List::new(&ids) },
         Operation::Revoke { lease: LEASE },
     ];
-    let verdicts = |it: &Harness, name| uses.map(|operation| it.clone().may(name, operation));
-    assert!(it.may("ada", GRANT));
-    assert_eq!(["ada", "bob", "root"].map(|name| verdicts(&it, name)), [[true; 3], [false; 3], [true; 3]]);
-    assert!(it.may("ada", uses[0]));
-    assert_eq!(["ada", "bob"].map(|name| verdicts(&it, name)), [[true; 3]; 2]);
-    assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
-    assert_eq!(["ada", "bob"].map(|name| verdicts(&it, name)), [[false, true, true], [false; 3]]);
-    assert!(!it.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
+    let decisions = |harness: &Harness, name| uses.map(|operation| harness.clone().may(name, operation));
+    assert!(harness.may("ada", GRANT));
+    assert_eq!(["ada", "bob", "root"].map(|name| decisions(&harness, name)), [[true; 3], [false; 3], [true; 3]]);
+    assert!(harness.may("ada", uses[0]));
+    assert_eq!(["ada", "bob"].map(|name| decisions(&harness, name)), [[true; 3]; 2]);
+    assert!(harness.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert_eq!(["ada", "bob"].map(|name| decisions(&harness, name)), [[false, true, true], [false; 3]]);
+    assert!(!harness.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
 
-    it.manage(AuthRequest::Disable).unwrap();
-    assert!(it.may("ada", uses[2]) && it.may("ada", GRANT));
-    it.manage(AuthRequest::Enable).unwrap();
-    assert_eq!(verdicts(&it, "bob"), [true; 3], "for an unowned lease, only the rights on its keys count");
-    assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
-    assert_eq!(verdicts(&it, "bob"), [false; 3]);
+    harness.manage(AuthRequest::Disable).unwrap();
+    assert!(harness.may("ada", uses[2]) && harness.may("ada", GRANT));
+    harness.manage(AuthRequest::Enable).unwrap();
+    assert_eq!(decisions(&harness, "bob"), [true; 3], "for an unowned lease, only the rights on its keys count");
+    assert!(harness.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert_eq!(decisions(&harness, "bob"), [false; 3]);
 }
 
 #[test]
 fn a_list_of_locks_stays_within_its_key_range_for_any_cursor() {
-    let mut it = Harness::new();
-    it.permit("ada", b"b", b"c", Allow::Read);
-    assert!(it.may("root", GRANT));
+    let mut harness = Harness::new();
+    harness.permit("ada", b"b", b"c", Allow::Read);
+    assert!(harness.may("root", GRANT));
     for key in [b"a/7", b"b/7", b"c/7"] {
-        assert!(it.may("root", Operation::put_with_lease(key, b"", LEASE)));
+        assert!(harness.may("root", Operation::put_with_lease(key, b"", LEASE)));
     }
     for (lease, key, count) in [(LEASE, b"a", 1), (LEASE, b"c", 0), (LeaseId(1), b"c", 1)] {
         let query = LeaseQuery { locks: Some(Keys::Between(b"b", b"c")), from: LeaseCursor { lease, key } };
-        let reply = it.send(&user("ada"), &encode_list(&[Operation::DescribeLeases(query)])).unwrap();
+        let reply = harness.send(&user("ada"), &encode_list(&[Operation::DescribeLeases(query)])).unwrap();
         let Ok(OperationReply::LeasePage(page)) = Reply::only_outcome(&reply) else { panic!("{reply:?}") };
         assert_eq!(Vec::from_iter(page.rows.items().map(|row| row.pair.unwrap().key)), vec![b"b/7"; count]);
     }
@@ -226,30 +235,33 @@ fn a_list_of_locks_stays_within_its_key_range_for_any_cursor() {
 
 #[test]
 fn snapshots_keep_users_and_a_restore_drops_tokens() {
-    let mut it = Harness::new();
-    it.permit("ada", b"a", b"b", Allow::ReadWrite);
-    assert!(it.issue(1).is_ok() && it.may("ada", GRANT));
-    let before = it.clone();
-    let mut copy = it.store.blank();
+    let mut harness = Harness::new();
+    harness.permit("ada", b"a", b"b", Allow::ReadWrite);
+    assert!(harness.issue(1).is_ok() && harness.may("ada", GRANT));
+    let before = harness.clone();
+    let mut copy = harness.store.blank();
     let mut part = Vec::new();
-    it.store.snapshot_begin();
-    assert!(it.issue(2).is_ok() && it.may("ada", Operation::Revoke { lease: LEASE }));
-    it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
-    it.manage(AuthRequest::Disable).unwrap();
-    while it.store.snapshot_next(&mut part) != Captured::End {
+    harness.store.snapshot_begin();
+    assert!(harness.issue(2).is_ok() && harness.may("ada", Operation::Revoke { lease: LEASE }));
+    harness.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    harness.manage(AuthRequest::Disable).unwrap();
+    while harness.store.snapshot_next(&mut part) != Captured::End {
         assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
     }
     assert_eq!((&copy.users, copy.fingerprint()), (&before.store.users, before.store.fingerprint()));
-    assert_ne!(copy.fingerprint(), it.store.fingerprint());
-    it.store.audit().unwrap();
+    assert_ne!(copy.fingerprint(), harness.store.fingerprint());
+    harness.store.audit().unwrap();
 
     copy.prepare_restore(RestoredLeases::Keep);
     copy.start_restored(1000);
     copy.audit().unwrap();
-    it.store = copy;
-    let revoke = Operation::Revoke { lease: it.store.leases().next().unwrap() };
+    harness.store = copy;
+    let revoke = Operation::Revoke { lease: harness.store.leases().next().unwrap() };
     assert!(
-        !it.has_token(1) && it.may("ada", Operation::get(b"a1")) && !it.may("bob", revoke) && it.may("ada", revoke)
+        !harness.has_token(1)
+            && harness.may("ada", Operation::get(b"a1"))
+            && !harness.may("bob", revoke)
+            && harness.may("ada", revoke)
     );
 }
 
@@ -361,7 +373,7 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
         OperationReply::Sizes(page) => page.rows.items().chain(page.largest.items()).any(|row| !may_read(row.name)),
         OperationReply::Changes(page) => page.changes.items().any(|change| !may_read(change.event.pair.key)),
         OperationReply::UndoPlan(page) => {
-            page.steps.items().map(|it| it.key).chain(page.next).any(|key| !may_read(key))
+            page.steps.items().map(|step| step.key).chain(page.next).any(|key| !may_read(key))
         }
         OperationReply::LeasePage(page) => page.rows.items().filter_map(|row| row.pair).any(|pair| !may_read(pair.key)),
         OperationReply::Lease { keys, .. } => keys.items().any(|key| !may_read(key)),
@@ -370,18 +382,18 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
 }
 
 /// Runs 100 requests as `ada` on two stores that differ only in keys which `ada` cannot access. Returns the number of
-/// allowed requests. The expected rights come from a linear search of the permissions.
+/// allowed requests. The expected permissions come from a linear search of the grants.
 fn check_noninterference(random: &mut Random) -> usize {
-    let mut one = Harness::new();
+    let mut original = Harness::new();
     let mut granted = Vec::new();
-    one.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    original.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
     for _ in 0..random.pick(&[1, 2, 3, 5]) {
         let role = random.pick(&["ada", "bob"]);
         let key = random.pick(&KEYS);
         let end = random.pick(&KEYS);
         let allow = random.pick(&[Allow::Read, Allow::Write, Allow::ReadWrite, Allow::ReadWrite]);
         let is_new = granted.iter().all(|(first, last, _)| (*first, *last) != (key, end));
-        if is_new && one.manage(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
+        if is_new && original.manage(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
             granted.push((key, end, allow));
         }
     }
@@ -397,50 +409,50 @@ fn check_noninterference(random: &mut Random) -> usize {
     let may_read = |key: &[u8]| is_covered(Allow::Write, key);
     let may_write = |key: &[u8]| is_covered(Allow::Read, key);
     let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
-    assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Nanos::secs(100) }));
-    let mut other = one.clone();
+    assert!(original.may("root", Operation::Grant { lease: LeaseId(2), ttl: Nanos::secs(100) }));
+    let mut twin = original.clone();
     for key in KEYS {
         if may_read(key) || may_write(key) {
-            assert!(one.may("root", Operation::put(key, b"5")) && other.may("root", Operation::put(key, b"5")));
+            assert!(original.may("root", Operation::put(key, b"5")) && twin.may("root", Operation::put(key, b"5")));
         } else {
             // Both stores get one write, so that their revisions stay equal.
             let hidden = KEYS.into_iter().find(|key| !may_read(key) && !may_write(key)).unwrap();
-            assert!(one.may("root", Operation::put_with_lease(key, b"1", LeaseId(2))));
-            assert!(other.may("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
+            assert!(original.may("root", Operation::put_with_lease(key, b"1", LeaseId(2))));
+            assert!(twin.may("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
         }
     }
-    let unwritable_entries = |it: &Harness| {
-        let pairs = it.store.iter().filter(|pair| !may_write(pair.key));
+    let unwritable_entries = |harness: &Harness| {
+        let pairs = harness.store.iter().filter(|pair| !may_write(pair.key));
         pairs.map(|pair| (pair.key.to_vec(), pair.value.to_vec(), pair.metadata)).collect::<Vec<_>>()
     };
     let ada = user("ada");
-    let before = unwritable_entries(&one);
+    let before = unwritable_entries(&original);
     let mut allowed = 0;
     for _ in 0..100 {
         let request = random.request(&likely_keys);
-        let reply = one.send(&ada, &request);
+        let reply = original.send(&ada, &request);
         let operations = List::<Operation<'_>>::new(&request);
-        assert_eq!(reply, other.send(&ada, &request), "{operations:?} with {granted:?}");
-        assert_eq!(unwritable_entries(&one), before, "{operations:?} with {granted:?}");
+        assert_eq!(reply, twin.send(&ada, &request), "{operations:?} with {granted:?}");
+        assert_eq!(unwritable_entries(&original), before, "{operations:?} with {granted:?}");
         if let Some(Ok(Reply::Outcomes(outcomes))) = reply.as_deref().ok().map(Reply::decode) {
             assert!(!shows_too_much(&outcomes, &may_read), "{operations:?} with {granted:?}");
         }
         allowed += usize::from(reply.is_ok());
         let keys = random.keys(&likely_keys);
-        let may_watch = one.store.authorize(ada.borrowed(), Action::Watch(&Watch::new(keys).to_bytes())).is_ok();
+        let may_watch = original.store.authorize(ada.borrowed(), Action::Watch(&Watch::new(keys).to_bytes())).is_ok();
         // Each gap between two permissions contains at least one of these sample keys.
         let samples = KEYS.into_iter().flat_map(|key| [key.to_vec(), [key, b"\0"].concat()]);
         let is_readable = may_read(keys.first()) && samples.filter(|key| keys.contains(key)).all(|key| may_read(&key));
         assert_eq!(may_watch, is_readable, "{keys:?} with {granted:?}");
     }
-    one.store.audit().unwrap();
+    original.store.audit().unwrap();
     allowed
 }
 
 #[test]
 fn hidden_keys_change_no_response_and_unwritable_keys_never_change() {
     let requests =
-        std::env::var_os("NONINTERFERENCE_REQUESTS").map_or(20_000, |it| it.to_str().unwrap().parse().unwrap());
+        std::env::var_os("NONINTERFERENCE_REQUESTS").map_or(20_000, |value| value.to_str().unwrap().parse().unwrap());
     let rounds = 0..requests as u64 / 100;
     let allowed: usize = rounds.map(|seed| check_noninterference(&mut Random(ChaCha8Rng::seed_from_u64(seed)))).sum();
     std::println!("{allowed} of {requests} requests were allowed");
@@ -448,7 +460,7 @@ fn hidden_keys_change_no_response_and_unwritable_keys_never_change() {
 }
 
 impl Harness {
-    /// The reason why the store refuses a request of `ada`, if it does.
+    /// The reason why the store rejects a request of `ada`, if it does.
     fn failure(&mut self, operations: &[Operation<'_>]) -> Option<ExecutionError> {
         let reply = self.send(&user("ada"), &encode_list(operations)).unwrap();
         self.store.audit().unwrap();
@@ -470,88 +482,89 @@ impl Harness {
 
 #[test]
 fn a_quota_rejects_only_growth_below_its_prefix() {
-    let mut it = Harness::new();
-    it.permit("ada", b"a", b"z", Allow::ReadWrite);
+    let mut harness = Harness::new();
+    harness.permit("ada", b"a", b"z", Allow::ReadWrite);
     let put = |key, value| {
         Operation::Put(Put { key, value: Some(value), lease: PutLease::To(LeaseId::NONE), previous: false })
     };
     let delete = |key| Operation::Delete { keys: Keys::One(key), limit: u32::MAX, previous: false };
-    assert_eq!(it.failure(&[put(b"a/1", b"12"), put(b"a/2", b"12"), put(b"b", b"12")]), None);
-    it.manage(AuthRequest::SetQuota { prefix: b"a/", limit: Some(300) }).unwrap();
+    assert_eq!(harness.failure(&[put(b"a/1", b"12"), put(b"a/2", b"12"), put(b"b", b"12")]), None);
+    harness.manage(AuthRequest::SetQuota { prefix: b"a/", limit: Some(300) }).unwrap();
     for prefix in [&b"a"[..], b"a/b"] {
-        assert_eq!(it.manage(AuthRequest::SetQuota { prefix, limit: Some(1) }), Err(AuthError::NestedQuota));
+        assert_eq!(harness.manage(AuthRequest::SetQuota { prefix, limit: Some(1) }), Err(AuthError::NestedQuota));
     }
-    it.reload();
+    harness.reload();
     let over = Some(ExecutionError::OverQuota(b"a/"[..].into(), 300));
-    assert_eq!(it.failure(&[put(b"c", b""), put(b"a/1", b"123")]), over);
-    assert_eq!(it.store.get(b"c"), None);
-    assert_eq!(it.failure(&[put(b"a/1", b"1"), put(b"a0", &[0; 999])]), None);
-    assert_eq!(it.failure(&[delete(b"a/1"), put(b"a/3", b"1")]), None);
-    assert_eq!(it.failure(&[delete(b"a/2"), put(b"a/3", &[0; 97])]), None);
-    assert_eq!(it.failure(&[put(b"a/3", &[0; 98])]), over);
-    it.manage(AuthRequest::SetQuota { prefix: b"a/", limit: None }).unwrap();
-    assert_eq!(it.failure(&[put(b"a/3", &[0; 98])]), None);
+    assert_eq!(harness.failure(&[put(b"c", b""), put(b"a/1", b"123")]), over);
+    assert_eq!(harness.store.get(b"c"), None);
+    assert_eq!(harness.failure(&[put(b"a/1", b"1"), put(b"a0", &[0; 999])]), None);
+    assert_eq!(harness.failure(&[delete(b"a/1"), put(b"a/3", b"1")]), None);
+    assert_eq!(harness.failure(&[delete(b"a/2"), put(b"a/3", &[0; 97])]), None);
+    assert_eq!(harness.failure(&[put(b"a/3", &[0; 98])]), over);
+    harness.manage(AuthRequest::SetQuota { prefix: b"a/", limit: None }).unwrap();
+    assert_eq!(harness.failure(&[put(b"a/3", &[0; 98])]), None);
 }
 
 #[test]
 fn user_limit_overrides_role_limit() {
-    let mut it = Harness::new();
-    let limit = |it: &mut Harness, subject, leases: u32| {
+    let mut harness = Harness::new();
+    let limit = |harness: &mut Harness, subject, leases: u32| {
         let limits = UserLimits { leases: leases.try_into().ok(), ..UserLimits::default() };
-        it.manage(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
-        it.reload();
+        harness.manage(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
+        harness.reload();
     };
     let grant = [Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) }];
-    let granted = |it: &mut Harness| (0..9).take_while(|_| it.failure(&grant).is_none()).count();
-    limit(&mut it, Subject::Role, 3);
-    limit(&mut it, Subject::User, 2);
-    assert_eq!((granted(&mut it), it.failure(&grant)), (2, Some(ExecutionError::TooManyLeases(2))));
-    limit(&mut it, Subject::User, 0);
-    assert_eq!(granted(&mut it), 1);
-    it.now = it.now + Nanos::secs(11);
-    assert_eq!(granted(&mut it), 3);
-    it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
-    assert_eq!(granted(&mut it), 9);
+    let granted = |harness: &mut Harness| (0..9).take_while(|_| harness.failure(&grant).is_none()).count();
+    limit(&mut harness, Subject::Role, 3);
+    limit(&mut harness, Subject::User, 2);
+    assert_eq!((granted(&mut harness), harness.failure(&grant)), (2, Some(ExecutionError::TooManyLeases(2))));
+    limit(&mut harness, Subject::User, 0);
+    assert_eq!(granted(&mut harness), 1);
+    harness.now = harness.now + Nanos::secs(11);
+    assert_eq!(granted(&mut harness), 3);
+    harness.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    assert_eq!(granted(&mut harness), 9);
 }
 
 #[test]
 fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let put = encode_list(&[Operation::put(b"secret", &[0; 999])]);
-    it.send(&user("root"), &encode_list(&[Operation::put(b"secret", b"")])).unwrap();
-    it.store.limits.quota_bytes = 1;
-    assert_eq!(it.store.check(Access::Write, &put), Ok(()));
-    let is_rejected = |caller: Caller| it.store.check_quota(caller.borrowed(), &put).is_err();
+    harness.send(&user("root"), &encode_list(&[Operation::put(b"secret", b"")])).unwrap();
+    harness.store.limits.quota_bytes = 1;
+    assert_eq!(harness.store.check(Access::Write, &put), Ok(()));
+    let is_rejected = |caller: Caller| harness.store.check_quota(caller.borrowed(), &put).is_err();
     assert_eq!([user("root"), user("ada"), Caller::ANONYMOUS].map(is_rejected), [true, false, false]);
 }
 
 #[test]
 fn the_leases_of_one_user_leave_half_of_the_store_free() {
-    let mut it = Harness::new();
-    it.store.set_capacity(Some(iosdb_core::Capacity { quota_bytes: 1 << 20, ..iosdb_core::Capacity::UNLIMITED }));
-    let failure = (1..).find_map(|id| it.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(10) }]));
+    let mut harness = Harness::new();
+    harness.store.set_capacity(Some(iosdb_core::Capacity { quota_bytes: 1 << 20, ..iosdb_core::Capacity::UNLIMITED }));
+    let failure =
+        (1..).find_map(|id| harness.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Nanos::secs(10) }]));
     assert!(matches!(failure, Some(ExecutionError::TooManyLeases(_))), "{failure:?}");
-    assert!(it.store.leases.bytes().abs_diff(512 << 10) < 1 << 10);
+    assert!(harness.store.leases.bytes().abs_diff(512 << 10) < 1 << 10);
 }
 
 #[test]
 fn cost_estimate_respects_the_work_limit() {
-    let mut it = Harness::new();
-    (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
-    it.store.work_limits.request_work = 300_000;
+    let mut harness = Harness::new();
+    (0..100).for_each(|key| assert!(harness.may("root", Operation::put(&[key + 1], b""))));
+    harness.store.work_limits.request_work = 300_000;
     let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
     let request = encode_list(&[Operation::AllowLarge, delete_all]);
-    let time = |name, count| it.store.request_time(user(name).borrowed(), &request.repeat(count));
+    let time = |name, count| harness.store.request_time(user(name).borrowed(), &request.repeat(count));
     assert_eq!(time("root", 1000), time("root", 5));
     assert_eq!(["root", "ada"].map(|name| time(name, 1) == Nanos::ZERO), [false, true]);
 }
 
 #[test]
 fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) };
     for operation in [grant, Operation::put(b"k", b""), Operation::delete(b"k")].repeat(100) {
-        assert!(it.may("root", operation));
+        assert!(harness.may("root", operation));
     }
     for scan in [
         Operation::Changes(ChangeQuery::new(Keys::ALL)),
@@ -560,23 +573,23 @@ fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
         Operation::Leases { from: LeaseId::NONE },
     ] {
         let request = encode_list(&[scan]);
-        let before = it.store.work();
-        it.store.query(&request, &mut Vec::new());
-        assert!(it.store.work() - before >= 100, "{scan:?} as a read");
-        assert!(it.store.request_time(user("root").borrowed(), &request) > Nanos::ZERO, "{scan:?} as a write");
+        let before = harness.store.work();
+        harness.store.query(&request, &mut Vec::new());
+        assert!(harness.store.work() - before >= 100, "{scan:?} as a read");
+        assert!(harness.store.request_time(user("root").borrowed(), &request) > Nanos::ZERO, "{scan:?} as a write");
     }
 }
 
 #[test]
 fn sorting_long_values_counts_against_the_work_limit() {
-    let mut it = Harness::new();
-    it.permit("ada", b"a", b"z", Allow::ReadWrite);
-    assert_eq!(it.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
-    it.store.work_limits.request_work = 20_000;
-    let failure = [SortBy::Version, SortBy::Value].map(|by| {
+    let mut harness = Harness::new();
+    harness.permit("ada", b"a", b"z", Allow::ReadWrite);
+    assert_eq!(harness.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
+    harness.store.work_limits.request_work = 20_000;
+    let failure = [SortBy::Version, SortBy::Value].map(|sort_by| {
         let keys = Keys::Between(b"a", b"z");
-        let order = Order { by, descending: false };
-        it.failure(&[Operation::Range(Range { order, part: Part::Keys, ..Range::new(keys) })])
+        let order = Order { by: sort_by, descending: false };
+        harness.failure(&[Operation::Range(Range { order, part: Part::Keys, ..Range::new(keys) })])
     });
     assert_eq!(failure, [None, Some(ExecutionError::TooLarge)]);
 }
@@ -592,71 +605,74 @@ fn the_summary_of_a_rejected_request_is_one_short_line_without_a_secret() {
 }
 
 #[test]
-fn an_operation_gets_the_same_verdict_after_the_roles_are_merged() {
-    let mut it = Harness::new();
-    it.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
-    it.permit("ada", b"a", b"b", Allow::ReadWrite);
-    it.permit("bob", b"b", b"c", Allow::Read);
-    it.permit("bob", b"\0", b"a", Allow::Write);
+fn an_operation_gets_the_same_decision_after_the_roles_are_merged() {
+    let mut harness = Harness::new();
+    harness.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    harness.permit("ada", b"a", b"b", Allow::ReadWrite);
+    harness.permit("bob", b"b", b"c", Allow::Read);
+    harness.permit("bob", b"\0", b"a", Allow::Write);
     // Each of these operations needs both roles. After many such lookups, the check merges the roles' permissions.
     let allowed = encode_list(&[Operation::count(Keys::Between(b"a", b"c"))]).repeat(40);
-    let verdict = |request: &[u8]| it.store.authorize(user("ada").borrowed(), Action::Request(request));
+    let decision = |request: &[u8]| harness.store.authorize(user("ada").borrowed(), Action::Request(request));
     let random = &mut Random(ChaCha8Rng::seed_from_u64(1));
     for last in (0..1000).map(|_| random.operations(&KEYS, 0)) {
-        assert_eq!(verdict(&[&allowed[..], &last].concat()), verdict(&last));
+        assert_eq!(decision(&[&allowed[..], &last].concat()), decision(&last));
     }
 }
 
 #[test]
 fn users_roles_and_permissions_are_bounded() {
-    /// How often `add` succeeds, each time with a new name, before it is refused as too large.
-    fn room(mut add: impl FnMut(&mut Harness, &str) -> Result<AuthReply, AuthError>) -> usize {
-        let mut it = Harness::new();
-        let refused = (0..5000).find_map(|count| Some((count, add(&mut it, &count.to_string()).err()?)));
-        refused.filter(|(_, error)| *error == AuthError::TooLarge).expect("a limit is reached").0
+    /// How often `add` succeeds, each time with a new name, before it is rejected as too large.
+    fn count_until_limit(mut add: impl FnMut(&mut Harness, &str) -> Result<AuthReply, AuthError>) -> usize {
+        let mut harness = Harness::new();
+        let first_error = (0..5000).find_map(|count| Some((count, add(&mut harness, &count.to_string()).err()?)));
+        first_error.filter(|(_, error)| *error == AuthError::TooLarge).expect("a limit is reached").0
     }
     fn grant(key: &[u8]) -> AuthRequest<'_> {
         AuthRequest::GrantPermission { role: "ada", key, end: b"", allow: Allow::Read }
     }
-    assert_eq!(room(|it, name| it.manage(AuthRequest::AddUser { name, password: None })), 4096 - 3);
-    assert_eq!(room(|it, name| it.manage(AuthRequest::AddRole { name })), 4096 - 3);
-    let roles = room(|it, role| {
-        it.manage(AuthRequest::AddRole { name: role })?;
-        it.manage(AuthRequest::GrantRole { user: "ada", role })
+    assert_eq!(
+        count_until_limit(|harness, name| harness.manage(AuthRequest::AddUser { name, password: None })),
+        4096 - 3
+    );
+    assert_eq!(count_until_limit(|harness, name| harness.manage(AuthRequest::AddRole { name })), 4096 - 3);
+    let roles = count_until_limit(|harness, role| {
+        harness.manage(AuthRequest::AddRole { name: role })?;
+        harness.manage(AuthRequest::GrantRole { user: "ada", role })
     });
     assert_eq!(roles, 64 - 1);
-    assert_eq!(room(|it, key| it.manage(grant(key.as_bytes()))), 1000);
+    assert_eq!(count_until_limit(|harness, key| harness.manage(grant(key.as_bytes()))), 1000);
     assert_eq!([1024, 1025].map(|length| Harness::new().manage(grant(&vec![1; length])).is_ok()), [true, false]);
 }
 
 #[test]
 #[ignore = "nightly"]
 fn the_bytes_of_all_roles_are_bounded() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     let end = [u8::MAX; 1024];
     let granted = (0..9000_u32).take_while(|number| {
         let role = (number / 4).to_string();
         let key = number.to_be_bytes().repeat(256);
-        _ = it.manage(AuthRequest::AddRole { name: &role });
-        it.manage(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read }).is_ok()
+        _ = harness.manage(AuthRequest::AddRole { name: &role });
+        harness.manage(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read }).is_ok()
     });
     assert!((7000..=8192).contains(&granted.count()), "16 MiB hold that many permissions of 2 KiB");
 }
 
 #[test]
 fn tokens_expire_in_steps_and_a_full_table_leaves_a_few_to_each_user() {
-    let mut it = Harness::new();
+    let mut harness = Harness::new();
     for number in 0..1500_u32 {
         let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
-        it.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+        harness.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
     }
-    it.store.users.tokens.bytes_max = Some(1500 * 300);
-    (1..=65).for_each(|number| _ = it.issue(number).unwrap());
-    assert_eq!((it.has_token(1), it.has_token(2)), (false, true));
-    it.now = Time(DEFAULT_TOKEN_TTL.0);
+    harness.store.users.tokens.bytes_max = Some(1500 * 300);
+    (1..=65).for_each(|number| _ = harness.issue(number).unwrap());
+    assert_eq!((harness.has_token(1), harness.has_token(2)), (false, true));
+    harness.now = Time(DEFAULT_TOKEN_TTL.0);
     let left = [(); 2].map(|()| {
-        it.manage(AuthRequest::Status).unwrap();
-        it.store.users.tokens.table.len()
+        harness.manage(AuthRequest::Status).unwrap();
+        harness.store.users.tokens.table.len()
     });
     assert_eq!(left, [564, 0]);
 }

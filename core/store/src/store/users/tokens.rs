@@ -38,7 +38,7 @@ pub(super) struct Token {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tokens {
     pub table: Table<TokenHash, Token, TOKEN>,
-    /// Lowers [`TOKENS_MAX`] to the capacity of the cluster.
+    /// The memory that the cluster's capacity allows for tokens. It can lower the limit [`TOKENS_MAX`].
     pub bytes_max: Option<u64>,
     by_end: BTreeSet<(Time, TokenHash)>,
     by_user: BTreeMap<String, BTreeSet<(Time, TokenHash)>>,
