@@ -1,7 +1,7 @@
 //! Makes the requests of Go clients acceptable to `h2`, the HTTP/2 library.
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
-//! `:authority` of a request. Such a name is not a valid authority. Servers in Go accept it, but `h2` refuses the
+//! `:authority` of a request. Such a name is not a valid authority. Servers in Go accept it, but `h2` rejects the
 //! request. So a filter replaces an invalid authority by a constant before `h2` sees it. A valid authority is kept,
 //! because the checks for [browsers](crate::browsers) read it.
 //!
@@ -56,7 +56,7 @@ pub(crate) struct AuthorityFilter {
     /// A `RST_STREAM` frame has arrived since the last [`AuthorityFilter::take_reset`].
     has_reset: bool,
     /// Counts the frames for which `h2` visits every stream.
-    pub broadcasts: usize,
+    pub expensive_frames: usize,
     /// Counts the frames that may open a stream.
     pub new_streams: usize,
 }
@@ -67,7 +67,7 @@ impl Default for AuthorityFilter {
             passthrough_bytes: PREFACE_LENGTH,
             frame: BytesMut::new(),
             has_reset: false,
-            broadcasts: 0,
+            expensive_frames: 0,
             new_streams: 0,
         }
     }
@@ -90,10 +90,11 @@ impl AuthorityFilter {
             bytes = rest;
             let Some(length) = self.frame_length() else { continue };
             let kind = self.frame[3];
-            // `h2` decodes headers only when their frame is complete. If it collected the frame itself, the work for
-            // all of it would be attributed to the last byte.
+            // Only the frames that the filter needs are buffered here. Header frames are among them, also because `h2`
+            // decodes headers only when their frame is complete. If `h2` buffered such a frame itself, the work of
+            // decoding the whole frame would be attributed to its last byte.
             if !matches!(kind, HEADERS | CONTINUATION | RST_STREAM) || length > FRAME_HEADER_LENGTH + PAYLOAD_MAX {
-                self.broadcasts += usize::from(matches!(kind, SETTINGS | GOAWAY));
+                self.expensive_frames += usize::from(matches!(kind, SETTINGS | GOAWAY));
                 self.passthrough_bytes = length - self.frame.len();
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();
@@ -122,6 +123,7 @@ impl AuthorityFilter {
     }
 }
 
+/// Appends a `HEADERS` frame to `out`, with [`REPLACEMENT`] instead of its authority if the authority is invalid.
 fn replace_authority(frame: &[u8], out: &mut BytesMut) {
     let value = header_block(frame).and_then(|header_block| find_authority(frame, header_block));
     let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
@@ -148,13 +150,14 @@ fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut length = 0;
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
         code = code << 1 | bit;
-        length = length + 1;
+        length += 1;
         let mut rows = HUFFMAN.iter().filter(|(bits, ..)| *bits == length);
         if let Some(letter) = rows.find_map(|(_, first, letters)| letters.get(code.checked_sub(*first)? as usize)) {
             text.push(*letter);
             code = 0;
             length = 0;
         } else if length >= 13 {
+            // No code in `HUFFMAN` is longer than 13 bits.
             return None;
         }
     }
@@ -172,6 +175,7 @@ fn header_block(frame: &[u8]) -> Option<Range<usize>> {
         start += 1;
     }
     if flags & PRIORITY != 0 {
+        // Skip the stream dependency (4 bytes) and the weight (1 byte).
         start += 5;
     }
     (start <= end).then_some(start..end)
@@ -227,6 +231,7 @@ fn decode_integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usiz
     None
 }
 
+/// The position after the length-prefixed HPACK string that begins at `bytes[at]`. `None` if the string is incomplete.
 fn end_of_string(bytes: &[u8], at: usize) -> Option<usize> {
     let (length, at) = decode_integer(bytes, at, 7)?;
     Some(at + length).filter(|end| *end <= bytes.len())
@@ -245,7 +250,7 @@ mod tests {
         let results = (1..=bytes.len()).map(|length| {
             let mut filter = AuthorityFilter::default();
             let mut out = BytesMut::new();
-            bytes.chunks(length).for_each(|piece| filter.process(piece, &mut out));
+            bytes.chunks(length).for_each(|chunk| filter.process(chunk, &mut out));
             out.to_vec()
         });
         let mut results: Vec<Vec<u8>> = results.collect();

@@ -47,11 +47,12 @@ impl HttpRules {
         name == "localhost" || name.parse::<IpAddr>().is_ok() || self.names.contains(&name)
     }
 
-    /// The header `Origin`, if it is one of [`HttpRules::origins`]. No page can forge it.
+    /// The request's `Origin` header, if it is one of [`HttpRules::origins`]. A web page cannot forge this header.
     pub(crate) fn listed_origin<'r, B>(&self, request: &'r Request<B>) -> Option<&'r HeaderValue> {
         request.headers().get(ORIGIN).filter(|origin| self.origins.iter().any(|listed| *origin == listed))
     }
 
+    /// Whether [`HttpRules::plaintext_hosts`] allows the host that the request addresses.
     pub(crate) fn admits_host<B>(&self, request: &Request<B>) -> bool {
         let is_addressed = |host: &String| host.eq_ignore_ascii_case(&host_name(host_of(request)));
         self.plaintext_hosts.is_empty() || self.plaintext_hosts.iter().any(is_addressed)
@@ -99,7 +100,7 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
         || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
 }
 
-/// Refuses a read or write that a browser may have sent on behalf of another site's page. The error gives the reason.
+/// Rejects a read or write that a browser may have sent on behalf of another site's page. The error gives the reason.
 pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) -> Result<(), String> {
     if !is_from_browser(request) {
         return Ok(());
@@ -108,15 +109,15 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     let host = host_of(request);
     let is_listed = http_rules.listed_origin(request).is_some();
     if !is_listed && !http_rules.contains(host) {
-        let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
+        let reason = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
                    name is yours, use it in an address of this member in ios.toml";
-        return Err(format!("a browser asks for {host:?}, which {why}"));
+        return Err(format!("a browser asks for {host:?}, which {reason}"));
     }
     let same_origin = |value: &HeaderValue| value.to_str().is_ok_and(|origin| is_same_origin(origin, host));
     let mut sites = headers.get_all("sec-fetch-site").iter();
     let mut pages = headers.get_all("origin").iter().chain(headers.get_all("referer"));
-    let is_own = sites.all(|site| site == "none" || site == "same-origin") && pages.all(same_origin);
-    if !is_own && !is_listed {
+    let is_own_site = sites.all(|site| site == "none" || site == "same-origin") && pages.all(same_origin);
+    if !is_own_site && !is_listed {
         return Err("a page of another site must not use this member through a browser".to_owned());
     }
     if access == Access::Write && request.method().is_safe() {
@@ -173,7 +174,7 @@ mod tests {
     fn node_js_and_deno_fetch_count_as_non_browser_clients() {
         let node_js = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
         assert_eq!((permitted("GET", node_js), permitted("POST", node_js)), (BOTH, BOTH));
-        // Deno's GET is refused, because a page could send the same GET after DNS rebinding.
+        // Deno's GET is rejected, because a page could send the same GET after DNS rebinding.
         let deno = "Host: ios.prod.svc\r\nAccept-Language: *\r\n";
         assert_eq!((permitted("GET", deno), permitted("POST", deno)), (NONE, BOTH));
         for page in ["Sec-Fetch-Site: same-origin\r\n", "Origin: http://ios.prod.svc\r\n"] {

@@ -18,17 +18,18 @@ const WRITE_METHODS: [&str; 6] = [
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseRevoke",
 ];
-/// These errors end a call before the cluster has answered its request.
-const NO_RESPONSE: [error::Kind; 3] = [error::Kind::Unanswered, error::Kind::Rejected, error::Kind::TooManyRequests];
+/// These errors end a call without a response from the cluster.
+const NO_RESPONSE_ERRORS: [error::Kind; 3] =
+    [error::Kind::NoResponse, error::Kind::Rejected, error::Kind::TooManyRequests];
 
 /// Cumulative call counts for all supported methods, over both gRPC and JSON.
 #[derive(Clone, Debug)]
 pub struct CallCounts {
-    /// In the order of [`METHODS`].
+    /// The counts of each method, in the order of [`METHODS`].
     methods: Vec<MethodCounts>,
     /// The time of the most recent call of `Gateway::run_iteration`, which does the gateway's pending work.
     pub(crate) now: Time,
-    /// Writes that were cancelled, that timed out, or that were refused because of overload or the lack of a leader.
+    /// Writes that were cancelled, that timed out, or that were rejected because of overload or the lack of a leader.
     pub failed_writes: u64,
     /// Bytes of messages from clients, in uncompressed protobuf.
     pub received_bytes: u64,
@@ -93,18 +94,20 @@ impl CallCounts {
         StartedCall { method, at: self.now }
     }
 
-    /// `None` for an unknown method.
-    pub(crate) fn of(&mut self, call: StartedCall) -> Option<&mut MethodCounts> {
+    /// The counts of the call's method, or `None` for an unknown method.
+    pub(crate) fn counts_of(&mut self, call: StartedCall) -> Option<&mut MethodCounts> {
         self.methods.get_mut(call.method?)
     }
 
-    /// `error` is `None` if the call has succeeded.
+    /// Counts a finished call and records its latency. `error` is `None` if the call has succeeded.
     pub(crate) fn end(&mut self, call: StartedCall, error: Option<&Error>) {
         let Some(method) = call.method else { return };
         let counts = &mut self.methods[method];
         counts.ended[error.map_or(0, |error| error.code as usize)] += 1;
         counts.durations.record(self.now.since(call.at));
-        if error.is_some_and(|error| NO_RESPONSE.contains(&error.kind)) && WRITE_METHODS.contains(&METHODS[method]) {
+        if error.is_some_and(|error| NO_RESPONSE_ERRORS.contains(&error.kind))
+            && WRITE_METHODS.contains(&METHODS[method])
+        {
             self.failed_writes += 1;
         }
     }

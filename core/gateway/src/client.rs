@@ -53,8 +53,8 @@ impl CallError {
     }
 
     /// The error for a lost connection.
-    pub fn unavailable(why: impl fmt::Display) -> Self {
-        Self::new(Code::Unavailable, why)
+    pub fn unavailable(reason: impl fmt::Display) -> Self {
+        Self::new(Code::Unavailable, reason)
     }
 
     /// The error for a compacted revision.
@@ -67,7 +67,7 @@ impl CallError {
         self.code == Code::Unavailable
     }
 
-    /// Whether the call lacked a user, the right password, or a permission.
+    /// Whether the call failed because it had no user, a wrong password, or insufficient permissions.
     pub fn is_denial(&self) -> bool {
         self.code == Code::PermissionDenied || [NO_USER.text, AUTH_FAILED.text].iter().any(|text| *text == self.text)
     }

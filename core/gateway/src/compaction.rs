@@ -41,6 +41,7 @@ pub enum CompactionCause {
     Memory,
 }
 
+/// Decides when this member proposes a compaction, and up to which revision.
 #[derive(Debug)]
 pub(crate) struct Compactor {
     retention: Retention,

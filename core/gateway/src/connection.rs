@@ -23,7 +23,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub enum Scope {
     Full,
     /// The connection was opened beyond the connection limit. Requests other than health checks and metrics are
-    /// refused with an overload error.
+    /// rejected with an overload error.
     Surplus,
     /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
     Monitoring,
@@ -35,15 +35,16 @@ pub(crate) struct Connection {
     /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
     /// The caller of the last request that had a token or a password. This field is only for display in lists of
-    /// connections, and grants no rights.
+    /// connections, and grants no permissions.
     pub last_login: Option<Caller>,
-    /// Whether any request has had a valid token or password. This lifts limits, and grants no rights.
+    /// Whether any request has had a valid token or password. This lifts the limits for unauthenticated clients, but
+    /// grants no permissions.
     pub has_had_user: bool,
-    /// The calls that check a caller, and that began while the connection was a stranger's.
-    pub checks: BTreeSet<CallId>,
+    /// The calls that verify a caller's credentials, and that began while the connection was unauthenticated.
+    pub auth_checks: BTreeSet<CallId>,
     /// Whether the connection may carry a password, for example because it uses TLS or loopback.
     pub is_confidential: bool,
-    /// Bytes in the connection's buffers after the last turn.
+    /// Bytes in the connection's buffers after the last iteration of the gateway.
     pub memory: usize,
     /// Whether the connection is queued for [`Protocol::convert`].
     pub waits_for_conversion: bool,
@@ -51,7 +52,7 @@ pub(crate) struct Connection {
     pub waits_to_advance: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
-    /// A change takes effect only before the protocol is known.
+    /// The rules for HTTP requests. Changing this field has an effect only before the protocol is detected.
     pub http_rules: Rc<HttpRules>,
     output_bytes_max: usize,
     message_bytes_max: usize,
@@ -69,7 +70,7 @@ impl Connection {
             caller: Caller::ANONYMOUS,
             last_login: None,
             has_had_user: false,
-            checks: BTreeSet::new(),
+            auth_checks: BTreeSet::new(),
             is_confidential: false,
             memory: 0,
             waits_for_conversion: false,
@@ -85,7 +86,7 @@ impl Connection {
         }
     }
 
-    /// Whether neither a certificate nor a request has shown a user.
+    /// Whether the client has not yet authenticated as a user, with either a certificate or a request.
     pub fn has_no_user(&self) -> bool {
         !self.has_had_user && self.caller.borrowed().user().is_none()
     }
@@ -157,8 +158,15 @@ impl Connection {
             Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            let hosts = self.http_rules.clone();
-            Box::new(Http2Connection::new(opened_at, hosts, body_max, message_max, streams_max, self.stall_timeout))
+            let http_rules = self.http_rules.clone();
+            Box::new(Http2Connection::new(
+                opened_at,
+                http_rules,
+                body_max,
+                message_max,
+                streams_max,
+                self.stall_timeout,
+            ))
         } else {
             Box::new(Http1Connection::new(opened_at, self.http_rules.clone(), body_max))
         };

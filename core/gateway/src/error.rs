@@ -32,8 +32,8 @@ pub(crate) enum Kind {
     Learner,
     Denied,
     TooManyRequests,
-    /// The call has ended before the cluster answered its request.
-    Unanswered,
+    /// The call has ended before the cluster responded to its request.
+    NoResponse,
     /// This member cannot serve the call, and the client should retry at another member.
     Rejected,
     Other,
@@ -59,15 +59,16 @@ impl Error {
         self
     }
 
-    /// The error for exceeding a limit that has no equivalent error in etcd. The text names the limit, and the
-    /// metric that counts such refusals.
-    pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
-        Self::with_text(code, format!("limit `{}` in `{REJECTIONS_METRIC}`: {what}", limit.name())).at(limit)
+    /// The error for exceeding a limit that has no equivalent error in etcd. The text names the limit, and the metric
+    /// that counts such rejections.
+    pub fn limit_exceeded(code: Code, limit: Limit, details: impl std::fmt::Display) -> Self {
+        Self::with_text(code, format!("limit `{}` in `{REJECTIONS_METRIC}`: {details}", limit.name())).at(limit)
     }
 
     pub fn reply_too_long(limit: Limit, bytes_max: usize) -> Self {
-        let what = format!("the reply needs more than {} MiB; set a limit to read fewer keys at once", bytes_max >> 20);
-        Self::beyond(ResourceExhausted, limit, what)
+        let details =
+            format!("the reply needs more than {} MiB; set a limit to read fewer keys at once", bytes_max >> 20);
+        Self::limit_exceeded(ResourceExhausted, limit, details)
     }
 
     /// The error for a write that has taken effect, but whose results cannot be read. Clients must treat it like a
@@ -114,7 +115,7 @@ pub(crate) const TOO_MANY_REQUESTS: Error =
     Error::new(ResourceExhausted, "etcdserver: too many requests").of_kind(Kind::TooManyRequests);
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
-pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::Unanswered);
+pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::NoResponse);
 pub(crate) const CATCHING_UP: Error =
     Error::new(Unavailable, "this member is catching up with the leader; retry at another member")
         .of_kind(Kind::Rejected);
@@ -125,7 +126,7 @@ pub(crate) const NO_CONNECTION: Error =
 pub(crate) const LEADER_CHANGED: Error = Error::new(Unavailable, "etcdserver: leader changed");
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");
-pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out").of_kind(Kind::Unanswered);
+pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out").of_kind(Kind::NoResponse);
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
 // After either of the next two errors, etcd's Go client logs in again and repeats the request, even if it is a write.
@@ -148,7 +149,7 @@ pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election:
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(Code::Unknown, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
-pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").of_kind(Kind::Unanswered);
+pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").of_kind(Kind::NoResponse);
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
 pub(crate) const UNSUPPORTED_IN_RANGE_STREAM: Error =
     Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
@@ -191,7 +192,7 @@ impl From<ExecutionError> for Error {
             ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
             ExecutionError::Full(_) => NO_SPACE.at(Limit::MaxStateBytes),
             ExecutionError::OverQuota(..) | ExecutionError::TooManyLeases(_) => {
-                Error::beyond(ResourceExhausted, Limit::User, error)
+                Error::limit_exceeded(ResourceExhausted, Limit::User, error)
             }
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
                 Error::with_text(Code::Internal, error.to_string())
@@ -248,7 +249,7 @@ impl From<Rejection> for Error {
             Rejection::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Rejection::Compacted { .. } => COMPACTED,
             Rejection::RateLimited { .. } | Rejection::TooManyWatches { .. } => {
-                Error::beyond(ResourceExhausted, Limit::User, rejection)
+                Error::limit_exceeded(ResourceExhausted, Limit::User, rejection)
             }
             Rejection::Denied(Denial::NoUser) => NO_USER,
             Rejection::Denied(Denial::Credentials) => INVALID_TOKEN,
@@ -265,8 +266,8 @@ impl From<Rejection> for Error {
 }
 
 impl From<WhyNotDone> for Error {
-    fn from(why: WhyNotDone) -> Self {
-        match why {
+    fn from(reason: WhyNotDone) -> Self {
+        match reason {
             WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
             WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => rejection.into(),
             WhyNotDone::Deadline { last: None } => TIMED_OUT,
@@ -280,7 +281,7 @@ impl From<WhyNotDone> for Error {
 pub(crate) fn result_of(outcome: Outcome) -> Result<(Revision, Bytes), Error> {
     match outcome {
         Outcome::Done { revision, reply } => Ok((revision, reply)),
-        Outcome::NotDone { why } => Err(why.into()),
+        Outcome::NotDone { why: reason } => Err(reason.into()),
         Outcome::Unknown { .. } => Err(TIMED_OUT),
     }
 }

@@ -1,7 +1,7 @@
 //! One HTTP request that is not a gRPC call, and its response. HTTP/1.1 and HTTP/2 share this code, so both give the
-//! same answers.
+//! same responses.
 //!
-//! A request to the JSON gateway becomes a call. The driver answers all other requests.
+//! A request to the JSON gateway becomes a call. The driver responds to all other requests.
 
 use crate::{
     browsers::{self, HttpRules},
@@ -52,12 +52,14 @@ pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
 #[derive(Default)]
 pub(crate) struct PartialBody {
     bytes: Vec<u8>,
-    /// Once this is set, the body is discarded. An earlier response would reach many clients as a broken connection.
+    /// The response to a rejected request. Once this is set, the rest of the body is discarded. The response is sent
+    /// only after the whole body has arrived, because many clients would see an earlier response as a broken
+    /// connection.
     rejection: Option<Box<Response<Bytes>>>,
 }
 
 impl PartialBody {
-    /// Returns an [`Event::LongBody`] when the body passes [`UNAUTHENTICATED_BYTES_MAX`].
+    /// Appends `data`. Returns an [`Event::LongBody`] when the body first exceeds [`UNAUTHENTICATED_BYTES_MAX`].
     pub fn push(&mut self, stream: u32, head: &http::request::Parts, data: &[u8]) -> Option<Event> {
         let was_short = self.bytes.len() <= UNAUTHENTICATED_BYTES_MAX;
         if self.rejection.is_none() {
@@ -78,7 +80,7 @@ impl PartialBody {
         self.bytes.len()
     }
 
-    /// The complete body, or its refusal.
+    /// Takes the complete body, or the response if the request was rejected.
     pub fn take(&mut self) -> Result<Bytes, Box<Response<Bytes>>> {
         self.rejection.take().map_or_else(|| Ok(std::mem::take(&mut self.bytes).into()), Err)
     }
@@ -90,7 +92,7 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
-    /// The other site whose page may read the response.
+    /// The origin of another site whose page may read the response (CORS).
     origin: Option<HeaderValue>,
     /// Parts of the body. Each comes with the number of protobuf bytes that it was converted from, which the transport
     /// reports as consumed once the part is sent. The number is 0 for a body that is queued as a whole.
@@ -105,7 +107,7 @@ pub(crate) struct Exchange {
     /// Parts of the reply that wait for [`Exchange::render`].
     unrendered: VecDeque<ReplyPart>,
     pub unrendered_bytes: usize,
-    /// The result of the call, while parts wait.
+    /// The result of the call, which is kept here until all of `unrendered` has been rendered.
     result: Option<Result<(), Error>>,
     /// The JSON encoder for a reply message that arrives in parts.
     encoder: Encoder,
@@ -128,9 +130,9 @@ impl Exchange {
                 self.method = Some(method);
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
                 let options = CallOptions::new(request.headers(), "grpc-metadata-hasleader");
-                // A script in a browser cannot set `User-Agent`. The other name is that of gRPC-Web.
+                // A script in a browser cannot set `User-Agent`, so `X-User-Agent` is accepted too, as in gRPC-Web.
                 let user_agent =
-                    ["x-user-agent", "user-agent"].iter().find_map(|it| request.headers().get(*it)).cloned();
+                    ["x-user-agent", "user-agent"].iter().find_map(|name| request.headers().get(*name)).cloned();
                 let credentials = credentials_of(request.headers());
                 let path = method.path.clone();
                 let undecoded = messages.is_none().then_some(method);
@@ -153,21 +155,21 @@ impl Exchange {
         self.unrendered_bytes + self.pending_json.0.len() + self.parts.iter().map(|(part, _)| part.len()).sum::<usize>()
     }
 
-    /// Refuses a request whose body is longer than `max`.
+    /// Rejects a request whose body is longer than `max`.
     pub fn reject_long_body(&mut self, max: usize) {
-        let what = format!("a body may have at most {max} bytes");
-        let why = match max {
-            MONITORING_BODY_MAX => Error::with_text(Code::InvalidArgument, what),
-            _ => Error::beyond(Code::InvalidArgument, Limit::MaxRequestBytes, what),
+        let message = format!("a body may have at most {max} bytes");
+        let error = match max {
+            MONITORING_BODY_MAX => Error::with_text(Code::InvalidArgument, message),
+            _ => Error::limit_exceeded(Code::InvalidArgument, Limit::MaxRequestBytes, message),
         };
-        self.respond(rejection(StatusCode::PAYLOAD_TOO_LARGE, &why));
+        self.respond(rejection(StatusCode::PAYLOAD_TOO_LARGE, &error));
     }
 
-    /// Refuses a request with more than [`HEADER_COUNT_MAX`] headers.
+    /// Rejects a request with more than [`HEADER_COUNT_MAX`] headers.
     pub fn reject_many_headers(&mut self) {
-        let why =
+        let error =
             Error::with_text(Code::InvalidArgument, format!("a request may have at most {HEADER_COUNT_MAX} headers"));
-        self.respond(rejection(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &why));
+        self.respond(rejection(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &error));
     }
 
     /// Responds with a whole body.
@@ -218,9 +220,10 @@ impl Exchange {
         !self.unrendered.is_empty()
     }
 
-    /// Turns queued parts into JSON, until `budget` is used up. Returns the work.
+    /// Converts queued parts to JSON, until `budget` is used up. Returns the work that was done.
     pub fn render(&mut self, budget: Work) -> Work {
-        let (Some(method), mut work) = (self.method, 0) else { return 0 };
+        let Some(method) = self.method else { return 0 };
+        let mut work = 0;
         while work < budget
             && let Some(part) = pop_and_shrink(&mut self.unrendered)
         {
@@ -254,7 +257,7 @@ impl Exchange {
         if let Some(total) = total {
             self.encoder = method.begin(total, text);
         }
-        let work = self.encoder.encode(&mut rest, text, budget).max(json::rendering(length - rest.len()));
+        let work = self.encoder.encode(&mut rest, text, budget).max(json::rendering_work(length - rest.len()));
         *rendered_bytes += length - rest.len();
         self.unrendered_bytes -= length - rest.len();
         if !rest.is_empty() {
@@ -292,9 +295,10 @@ impl Exchange {
     }
 }
 
-/// The response to a request that `rules` refuse, or to the preflight request of a page that they allow.
+/// The response to a request that `rules` forbid, or to the CORS preflight request of a page that they allow. `None`
+/// for any other request.
 fn respond_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
-    let reject = |status, code, why: &str| Some(rejection(status, &Error::with_text(code, why.to_owned())));
+    let reject = |status, code, reason: &str| Some(rejection(status, &Error::with_text(code, reason.to_owned())));
     if !rules.admits_host(request) {
         reject(
             StatusCode::MISDIRECTED_REQUEST,
@@ -320,13 +324,13 @@ fn decode(
     request: &Request<Bytes>,
     http_rules: &HttpRules,
 ) -> Result<(&'static Method, Option<Vec<Bytes>>), Response<Bytes>> {
-    let method = method.map_err(|why| rejection(StatusCode::NOT_FOUND, &why))?;
+    let method = method.map_err(|error| rejection(StatusCode::NOT_FOUND, &error))?;
     if request.method() != http::Method::POST {
         let mut response = rejection(StatusCode::METHOD_NOT_ALLOWED, &error::METHOD_NOT_ALLOWED);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return Err(response);
     }
-    let reject = |why| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
+    let reject = |reason| rejection(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, reason));
     browsers::check(request, http_rules, Access::Write).map_err(reject)?;
     let is_long = request.body().len() > UNAUTHENTICATED_BYTES_MAX;
     if is_long && services::is_public(&method.path) {
@@ -335,7 +339,7 @@ fn decode(
     if is_long || json::count_elements(request.body()) > SIMPLE_ELEMENTS_MAX {
         return Ok((method, None));
     }
-    let messages = method.decode(request.body()).map_err(|why| rejection(why.code.http_status(), &why))?;
+    let messages = method.decode(request.body()).map_err(|error| rejection(error.code.http_status(), &error))?;
     Ok((method, Some(messages)))
 }
 
@@ -353,7 +357,8 @@ pub(crate) fn rejection(status: StatusCode, error: &Error) -> Response<Bytes> {
     response(status, format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#))
 }
 
-/// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
+/// The response to a long request whose caller has failed authentication. It has the same HTTP status that a short
+/// request would get.
 pub(crate) fn rejection_for_unauthenticated(error: &Error, is_json: bool) -> Response<Bytes> {
     if is_json || !error.is_denial() {
         return rejection(error.code.http_status(), error);
@@ -368,7 +373,8 @@ fn error_line(error: &Error) -> String {
     let status = error.code.http_status();
     let code = error.code as u32;
     let text = json!(error.text);
-    let (status, reason) = (status.as_u16(), json!(status.canonical_reason()));
+    let reason = json!(status.canonical_reason());
+    let status = status.as_u16();
     format!(r#"{{"error":{{"grpc_code":{code},"http_code":{status},"message":{text},"http_status":{reason}}}}}"#) + "\n"
 }
 

@@ -1,19 +1,20 @@
-//! Decides which calls get a fault, in a member that tests its clients. `calls/injection/` performs the faults, and
-//! `docs/recipes/testing.md` says how real etcd comes to show each kind.
+//! Decides which calls get a fault, when a member injects faults to test client applications. `calls/injection/`
+//! performs the faults, and `docs/recipes/testing.md` explains how each kind can happen with real etcd.
 //!
-//! A draw is a hash of the seed, the member, the kind, the call, its key, and the number of earlier such calls. So
-//! calls about other keys do not change it. Two rules leave room for progress: no two such calls in a row get a fault,
-//! and each kind pauses after it has struck. Only the pauses depend on time.
+//! Each decision is a hash of the seed, the member, the kind of fault, the call's name, its key, and the number of
+//! earlier calls with that name and key. So calls for other keys do not affect the decision. Two rules ensure that
+//! clients make progress: two consecutive calls with the same name and key never both get a fault, and each kind of
+//! fault pauses for a while after it was injected. Only the pauses depend on time.
 
 use iosdb_core::{Nanos, NodeId, Time};
 use std::{collections::BTreeSet, fmt};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target of the log lines that report faults. The first of a fault begins with its kind and a colon.
+/// The target of the log lines that report faults. The first line of each fault begins with its kind and a colon.
 pub const LOG_TARGET: &str = "faults";
-/// Each kind that a call can meet strikes it once in this many times.
+/// Each kind of fault that applies to a call is injected with a probability of one in this number.
 const ODDS: u64 = 6;
-/// Calls and keys share this many counters.
+/// The number of call counters. Each pair of a call's name and key is hashed to one of them.
 const COUNTERS: usize = 1 << 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -52,7 +53,7 @@ impl Kind {
     }
 }
 
-/// Which faults a member injects. Its text is `KIND,KIND [seed=N] [prefix=KEY]`.
+/// Which faults a member injects. Its text form is `KIND,KIND [seed=N] [prefix=KEY]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub kinds: BTreeSet<Kind>,
@@ -62,7 +63,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `seed` counts if the text has none.
+    /// Parses the text form. `seed` is the default for a text without `seed=`.
     pub fn parse(text: &str, seed: u64) -> Result<Self, String> {
         let (text, prefix) = text.split_once(" prefix=").unwrap_or((text, ""));
         let (names, seed) = match text.split_once(" seed=") {
@@ -94,20 +95,21 @@ impl fmt::Display for Plan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fault {
     pub kind: Kind,
-    /// Two random bits, which choose among the forms of a kind.
-    pub coins: [bool; 2],
+    /// Two random bits that choose among the variants of the fault, for example a timeout or a broken connection.
+    pub random_bits: [bool; 2],
 }
 
 pub(crate) struct Decider {
     plan: Plan,
-    /// The number of such calls so far, and whether the last one got a fault.
+    /// For each hash of a call's name and key: the number of such calls so far, and whether the last one got a fault.
     counters: Vec<(u32, bool)>,
     paused_until: [Time; KINDS.len()],
 }
 
 impl Decider {
     pub fn new(plan: Plan, member: NodeId) -> Self {
-        // With equal draws, a client that retries at the next member would meet the same fault at each.
+        // Each member has its own seed. Otherwise a client that retries at the next member would get the same fault
+        // there.
         let seed = xxh3_64_with_seed(&[member.0], plan.seed);
         Self {
             plan: Plan { seed, ..plan },
@@ -116,31 +118,32 @@ impl Decider {
         }
     }
 
-    pub fn covers(&self, key: &[u8]) -> bool {
+    pub fn matches_prefix(&self, key: &[u8]) -> bool {
         key.starts_with(self.plan.prefix.as_bytes())
     }
 
-    /// The fault for a call, if any. `possible` has the kinds that the call can meet.
-    pub fn decide(&mut self, now: Time, call: &str, key: &[u8], possible: &[Kind]) -> Option<Fault> {
-        if !self.covers(key) {
+    /// Decides on the fault for a call, if any. `possible_kinds` lists the kinds that apply to the call.
+    pub fn decide(&mut self, now: Time, call: &str, key: &[u8], possible_kinds: &[Kind]) -> Option<Fault> {
+        if !self.matches_prefix(key) {
             return None;
         }
-        // The key of a lock has the id of its lease, which differs from run to run.
-        let key = if possible == [Kind::ExpiredLease] { &[] } else { key };
-        let subject = xxh3_64_with_seed(key, xxh3_64_with_seed(call.as_bytes(), self.plan.seed));
-        let (count, has_struck) = &mut self.counters[subject as usize % COUNTERS];
+        // Ignore the key for lease faults, because the key of a lock contains its lease id, which differs from run to
+        // run.
+        let key = if possible_kinds == [Kind::ExpiredLease] { &[] } else { key };
+        let call_hash = xxh3_64_with_seed(key, xxh3_64_with_seed(call.as_bytes(), self.plan.seed));
+        let (count, had_fault) = &mut self.counters[call_hash as usize % COUNTERS];
         *count = count.wrapping_add(1);
-        let draw = |kind: Kind| xxh3_64_with_seed(&count.to_le_bytes(), subject ^ kind as u64);
+        let sample_for = |kind: Kind| xxh3_64_with_seed(&count.to_le_bytes(), call_hash ^ kind as u64);
         let is_ready = |kind: &Kind| self.plan.kinds.contains(kind) && now >= self.paused_until[*kind as usize];
-        let mut ready = possible.iter().copied().filter(is_ready).map(|kind| (kind, draw(kind)));
-        let drawn = ready.find(|(_, draw)| draw.is_multiple_of(ODDS)).filter(|_| !*has_struck);
-        *has_struck = drawn.is_some();
-        let (kind, draw) = drawn?;
+        let mut ready = possible_kinds.iter().copied().filter(is_ready).map(|kind| (kind, sample_for(kind)));
+        let chosen = ready.find(|(_, sample)| sample.is_multiple_of(ODDS)).filter(|_| !*had_fault);
+        *had_fault = chosen.is_some();
+        let (kind, sample) = chosen?;
         self.pause(kind, now);
-        Some(Fault { kind, coins: [draw & (1 << 16) != 0, draw & (1 << 17) != 0] })
+        Some(Fault { kind, random_bits: [sample & (1 << 16) != 0, sample & (1 << 17) != 0] })
     }
 
-    /// Begins the pause of a kind anew, for a fault that lasts until `end`.
+    /// Restarts the pause of `kind`, so that it begins at `end`, the time at which the current fault ends.
     pub fn pause(&mut self, kind: Kind, end: Time) {
         self.paused_until[kind as usize] = end + Nanos::millis(KINDS[kind as usize].2);
     }
@@ -150,45 +153,47 @@ impl Decider {
 mod tests {
     use super::*;
 
-    const OF_WRITES: [Kind; 3] = [Kind::LostReply, Kind::LateWrite, Kind::Refusal];
+    const WRITE_FAULTS: [Kind; 3] = [Kind::LostReply, Kind::LateWrite, Kind::Refusal];
 
     /// The faults of 1000 puts of `app/a`, which come `interval` apart. Each follows a put of `other`.
     fn faults(plan: &str, interval: Nanos, other: &[u8]) -> Vec<Option<Kind>> {
         let mut decider = Decider::new(Plan::parse(plan, 0).unwrap(), NodeId(0));
         let put = |number: u64| {
-            decider.decide(Time::ZERO + interval.times(2 * number), "Put", other, &OF_WRITES);
-            decider.decide(Time::ZERO + interval.times(2 * number + 1), "Put", b"app/a", &OF_WRITES).map(|it| it.kind)
+            decider.decide(Time::ZERO + interval.times(2 * number), "Put", other, &WRITE_FAULTS);
+            decider
+                .decide(Time::ZERO + interval.times(2 * number + 1), "Put", b"app/a", &WRITE_FAULTS)
+                .map(|fault| fault.kind)
         };
         (0..1000).map(put).collect()
     }
 
     #[test]
-    fn the_seed_fixes_the_faults_of_a_key_whatever_happens_to_others() {
-        let of = |plan, other| faults(plan, Nanos::secs(5), other);
-        assert_eq!(of("all seed=7", b"b"), of("all seed=7", b"c"));
-        assert_ne!(of("all seed=7", b"b"), of("all seed=8", b"b"));
+    fn the_faults_of_a_key_depend_on_the_seed_but_not_on_other_keys() {
+        let faults_of = |plan, other| faults(plan, Nanos::secs(5), other);
+        assert_eq!(faults_of("all seed=7", b"b"), faults_of("all seed=7", b"c"));
+        assert_ne!(faults_of("all seed=7", b"b"), faults_of("all seed=8", b"b"));
     }
 
     #[test]
-    fn faults_leave_pauses() {
+    fn faults_are_separated_by_pauses() {
         let slow = faults("all", Nanos::secs(5), b"b");
         assert!((250..350).contains(&slow.iter().flatten().count()));
         assert!(slow.windows(2).all(|pair| pair.contains(&None)));
-        // These calls take ten seconds.
+        // These calls take ten seconds in total, and this kind of fault pauses for one second.
         assert_eq!(faults("lost-reply prefix=app/", Nanos::millis(5), b"b").iter().flatten().count(), 10);
     }
 
     #[test]
-    fn only_the_chosen_kinds_strike_and_only_below_the_prefix() {
+    fn only_the_chosen_kinds_are_injected_and_only_under_the_prefix() {
         let kinds =
             |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Nanos::secs(5), b"b").into_iter().flatten()));
-        assert_eq!(kinds("all prefix=app/"), OF_WRITES);
+        assert_eq!(kinds("all prefix=app/"), WRITE_FAULTS);
         assert_eq!(kinds("refusal,stale-read"), [Kind::Refusal]);
         assert!(kinds("all prefix=b").is_empty() && kinds("stale-read").is_empty());
     }
 
     #[test]
-    fn a_plan_is_read_as_it_is_printed() {
+    fn a_plan_round_trips_through_its_text_form() {
         let text = "lost-reply,expired-token seed=7 prefix=a seed=b";
         assert_eq!(Plan::parse(text, 0).unwrap().to_string(), text);
         assert!(Kind::all().enumerate().all(|(position, kind)| kind as usize == position));

@@ -1,10 +1,10 @@
 //! Ties connections, calls and services together, and accounts for their memory. A *call* is an invocation of a gRPC
-//! method, over gRPC or JSON. Any other HTTP request is just called a *request* here, and the driver answers it.
+//! method, over gRPC or JSON. Any other HTTP request is just called a *request* here, and the driver responds to it.
 
 use crate::{
     browsers::HttpRules,
     call_counts::{CallCounts, StartedCall},
-    calls::{Call, CallEvent, CallFuture, CallOutput, Calls, Injector, Need, Traffic, credentials_of},
+    calls::{AuthRequirement, Call, CallEvent, CallFuture, CallOutput, Calls, Injector, Traffic, credentials_of},
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
@@ -38,8 +38,8 @@ use std::{
     rc::Rc,
 };
 
-/// An unauthenticated connection takes no more input while this many bytes wait to be parsed. A library parses all its
-/// input at once when it is unblocked, so this bounds the work of one [`Gateway::advance`].
+/// An unauthenticated connection takes no more input while this many bytes wait to be parsed. The HTTP libraries parse
+/// all their input at once when they are unblocked, so this bounds the work of one [`Gateway::advance`].
 const UNAUTHENTICATED_INPUT_MAX: usize = 4 << 10;
 /// The work of parsing a byte from an unauthenticated connection. It is high, because in HTTP/2 one byte can repeat a
 /// long header.
@@ -50,7 +50,7 @@ const UNAUTHENTICATED_BYTES_MIN: usize = 512;
 /// The work of handling one event of an unauthenticated connection.
 const UNAUTHENTICATED_EVENT_WORK: Work = 2000;
 
-/// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
+/// An HTTP request outside the etcd API. The driver responds to it with [`Gateway::respond_to`].
 #[derive(Debug)]
 pub struct HttpRequest {
     pub id: HttpRequestId,
@@ -88,8 +88,8 @@ impl Unverified {
 
 /// Serves etcd clients at one member.
 ///
-/// The driver calls [`Gateway::run_iteration`] after passing any input to the gateway, and at [`Gateway::deadline`]. Then the
-/// driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
+/// The driver calls [`Gateway::run_iteration`] after passing any input to the gateway, and at [`Gateway::deadline`].
+/// Then the driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
 /// [`Gateway::take_unsent`] returns.
 pub struct Gateway {
     limits: Limits,
@@ -98,7 +98,7 @@ pub struct Gateway {
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
-    /// The active connections that are unauthenticated. They get limited work in each turn.
+    /// The active connections that are unauthenticated. They share a limited work budget in each iteration.
     unauthenticated_connections: FairQueue<(Tenant, ConnectionId)>,
     connections_with_output: BTreeSet<ConnectionId>,
     /// Connections with messages that wait for [`Protocol::convert`].
@@ -115,10 +115,10 @@ pub struct Gateway {
     unverified: BTreeMap<CallId, Unverified>,
     logins: Vec<(ConnectionId, Result<Caller, String>)>,
     released: Vec<(ConnectionId, Traffic)>,
-    /// Requests that have no response yet, whether or not the driver has taken them. Each has its last request to the
-    /// store, if any.
-    unanswered_requests: BTreeMap<StreamId, Option<RequestId>>,
-    /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
+    /// Requests that have no response yet, whether or not the driver has taken them. The value is the last store
+    /// request that was executed for the HTTP request, if any.
+    pending_requests: BTreeMap<StreamId, Option<RequestId>>,
+    /// The number of calls and pending requests, by connection. Idle connections are not listed.
     in_flight_counts: BTreeMap<ConnectionId, usize>,
     response_counts: BTreeMap<u16, u64>,
     rejected_calls: u64,
@@ -149,7 +149,7 @@ impl Gateway {
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
-            unanswered_requests: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
             in_flight_counts: BTreeMap::new(),
             response_counts: BTreeMap::new(),
             rejected_calls: 0,
@@ -198,34 +198,35 @@ impl Gateway {
 
     /// Restricts which requests a connection may make from now on, or lifts a restriction.
     pub fn set_scope(&mut self, connection: ConnectionId, scope: Scope) {
-        if let Some(open) = self.connections.get_mut(&connection) {
-            open.scope = scope;
+        if let Some(state) = self.connections.get_mut(&connection) {
+            state.scope = scope;
         }
     }
 
-    /// Sets the caller (address and user) of a connection's requests. The gateway fills in the name of the calling
-    /// program from each request's `User-Agent` header.
+    /// Sets the caller (address and user) of a connection's requests. The gateway fills in the name of the client
+    /// application from each request's `User-Agent` header.
     pub fn set_caller(&mut self, connection: ConnectionId, caller: Caller) {
-        if let Some(open) = self.connections.get_mut(&connection) {
-            open.caller = caller;
+        if let Some(state) = self.connections.get_mut(&connection) {
+            state.caller = caller;
         }
     }
 
     /// Allows passwords on a connection, for example because it uses TLS or loopback.
     pub fn set_confidential(&mut self, connection: ConnectionId) {
-        self.connections.entry(connection).and_modify(|open| open.is_confidential = true);
+        self.connections.entry(connection).and_modify(|state| state.is_confidential = true);
     }
 
     /// Exempts a new connection from [`HttpRules::plaintext_hosts`].
     pub fn allow_any_host(&mut self, connection: ConnectionId) {
-        if let Some(open) = self.connections.get_mut(&connection).filter(|it| !it.http_rules.plaintext_hosts.is_empty())
+        if let Some(state) =
+            self.connections.get_mut(&connection).filter(|state| !state.http_rules.plaintext_hosts.is_empty())
         {
-            Rc::make_mut(&mut open.http_rules).plaintext_hosts.clear();
+            Rc::make_mut(&mut state.http_rules).plaintext_hosts.clear();
         }
     }
 
     fn is_confidential(&self, connection: ConnectionId) -> bool {
-        self.connections.get(&connection).is_some_and(|open| open.is_confidential)
+        self.connections.get(&connection).is_some_and(|state| state.is_confidential)
     }
 
     /// The caller of a request. A connection rarely changes its user agent, so most requests allocate nothing.
@@ -239,33 +240,37 @@ impl Gateway {
     }
 
     fn record_login(&mut self, connection: ConnectionId, caller: Caller) {
-        if let Some(open) = self.connections.get_mut(&connection) {
-            open.has_had_user = open.has_had_user || caller.borrowed().user().is_some();
-            open.last_login = Some(caller);
+        if let Some(state) = self.connections.get_mut(&connection) {
+            state.has_had_user = state.has_had_user || caller.borrowed().user().is_some();
+            state.last_login = Some(caller);
         }
     }
 
     /// Whether any request of a connection has had a valid token or password.
     pub fn has_had_user(&self, connection: ConnectionId) -> bool {
-        self.connections.get(&connection).is_some_and(|open| open.has_had_user)
+        self.connections.get(&connection).is_some_and(|state| state.has_had_user)
     }
 
-    /// The bytes that a connection holds while none of its calls has passed the check of its caller.
+    /// The memory in bytes of a connection on which no caller has been authenticated yet, including what `h2` retains.
     pub fn memory_of_unauthenticated(&self, connection: ConnectionId) -> usize {
-        let Some(open) = self.connections.get(&connection) else { return 0 };
-        open.memory + open.checks.len() * STREAM_OVERHEAD_BYTES + open.protocol().map_or(0, Protocol::retained_bytes)
+        let Some(state) = self.connections.get(&connection) else { return 0 };
+        state.memory
+            + state.auth_checks.len() * STREAM_OVERHEAD_BYTES
+            + state.protocol().map_or(0, Protocol::retained_bytes)
     }
 
-    /// A stranger's connection takes no input from now until `call` has checked its caller.
-    fn begin_check(&mut self, connection: ConnectionId, call: CallId) {
-        if let Some(open) = self.connections.get_mut(&connection).filter(|open| open.has_no_user()) {
-            open.checks.insert(call);
+    /// Records that `call` is verifying credentials. If the connection has no user yet, it takes no more input until
+    /// the verification is finished.
+    fn begin_auth_check(&mut self, connection: ConnectionId, call: CallId) {
+        if let Some(state) = self.connections.get_mut(&connection).filter(|state| state.has_no_user()) {
+            state.auth_checks.insert(call);
         }
     }
 
-    fn end_check(&mut self, connection: ConnectionId, call: CallId) {
-        if self.connections.get_mut(&connection).is_some_and(|open| open.checks.remove(&call)) {
-            // The driver asks whether a connection takes input when it sends on it.
+    fn end_auth_check(&mut self, connection: ConnectionId, call: CallId) {
+        if self.connections.get_mut(&connection).is_some_and(|state| state.auth_checks.remove(&call)) {
+            // List the connection as having output, because the driver calls `takes_input` again when it sends on a
+            // connection.
             self.connections_with_output.insert(connection);
         }
     }
@@ -273,7 +278,7 @@ impl Gateway {
     /// The caller to show in lists of connections: the last caller that sent credentials on this connection. If no
     /// caller sent any, this returns the caller from [`Gateway::set_caller`].
     pub fn last_caller(&self, connection: ConnectionId) -> Option<&Caller> {
-        self.connections.get(&connection).map(|open| open.last_login.as_ref().unwrap_or(&open.caller))
+        self.connections.get(&connection).map(|state| state.last_login.as_ref().unwrap_or(&state.caller))
     }
 
     fn scope(&self, connection: ConnectionId) -> Scope {
@@ -282,8 +287,8 @@ impl Gateway {
 
     /// Buffers bytes received on a connection.
     pub fn receive(&mut self, connection: ConnectionId, bytes: &[u8]) {
-        if let Some(open) = self.connections.get_mut(&connection) {
-            open.receive(bytes);
+        if let Some(state) = self.connections.get_mut(&connection) {
+            state.receive(bytes);
             self.active_connections.insert(connection);
         }
     }
@@ -291,7 +296,7 @@ impl Gateway {
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(closed) = self.connections.remove(&connection) {
             self.connection_memory -= closed.memory;
-            for call in closed.checks.into_iter().filter(|call| self.unverified.remove(call).is_some()) {
+            for call in closed.auth_checks.into_iter().filter(|call| self.unverified.remove(call).is_some()) {
                 self.calls.cancel(call);
             }
             self.cancel_all(connection);
@@ -299,23 +304,24 @@ impl Gateway {
     }
 
     /// Whether a connection accepts more input. A connection whose input buffer is full accepts input again once its
-    /// client reads a response. A stranger's connection also waits for the checks of its callers.
+    /// client reads a response. An unauthenticated connection also waits until its credentials are verified.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
-        let Some(open) = self.connections.get(&connection) else { return true };
-        if open.is_unauthenticated(self.is_auth_enabled()) {
-            // `h2` goes on reading while its output is blocked, and queues responses of its own.
-            let is_output_blocked = open.protocol().is_some_and(|protocol| protocol.pipe().is_full());
-            if is_output_blocked || open.unread_bytes() >= UNAUTHENTICATED_INPUT_MAX {
+        let Some(state) = self.connections.get(&connection) else { return true };
+        if state.is_unauthenticated(self.is_auth_enabled()) {
+            // `h2` keeps reading while its output is blocked, and queues responses of its own. So stop its input
+            // instead.
+            let is_output_blocked = state.protocol().is_some_and(|protocol| protocol.pipe().is_full());
+            if is_output_blocked || state.unread_bytes() >= UNAUTHENTICATED_INPUT_MAX {
                 return false;
             }
         }
-        (open.has_had_user || open.checks.is_empty()) && open.protocol().is_none_or(Protocol::takes_input)
+        (state.has_had_user || state.auth_checks.is_empty()) && state.protocol().is_none_or(Protocol::takes_input)
     }
 
     /// Records that the client has half-closed the connection. The gateway closes it fully after the last response.
     pub fn end_of_input(&mut self, connection: ConnectionId) {
-        if let Some(open) = self.connections.get_mut(&connection) {
-            open.end_of_input();
+        if let Some(state) = self.connections.get_mut(&connection) {
+            state.end_of_input();
             self.active_connections.insert(connection);
         }
     }
@@ -369,7 +375,7 @@ impl Gateway {
         self.calls.watch_count()
     }
 
-    /// Number of events that the member has sent for watches, and that wait for their streams.
+    /// Number of watch events that the member has produced, and that are still queued for their streams.
     pub fn pending_events(&self) -> u64 {
         self.calls.pending_events()
     }
@@ -379,12 +385,12 @@ impl Gateway {
         &self.response_counts
     }
 
-    /// Number of calls refused for overload, by the gateway or by the cluster.
+    /// Number of calls that the gateway or the cluster has rejected because of overload.
     pub fn rejected_calls(&self) -> u64 {
         self.rejected_calls
     }
 
-    /// Number of calls, watches and requests refused, per limit.
+    /// Number of rejected calls, watches and requests, per limit.
     pub fn rejections(&self) -> Rejections {
         self.reached_limits.rejections()
     }
@@ -395,7 +401,7 @@ impl Gateway {
         counts
     }
 
-    /// Takes the names of the [`Limits`] that have caused work to be split, deferred or refused.
+    /// Takes the names of the [`Limits`] that have caused work to be split, deferred or rejected.
     pub fn take_reached_limits(&mut self) -> BTreeSet<&'static str> {
         self.reached_limits.take()
     }
@@ -413,7 +419,7 @@ impl Gateway {
 
     /// The share of each connection in [`Gateway::memory`].
     pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
-        let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
+        let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, state)| (*id, state.memory)).collect();
         for (call, (stream, _)) in &self.stream_by_call {
             *shares.entry(stream.connection).or_default() += self.calls.memory_of(*call);
         }
@@ -433,8 +439,8 @@ impl Gateway {
         }
         streams.sort_unstable_by_key(|(number, buffered)| (*buffered, *number));
         // The call's write may have been executed, so use a status code that clients treat as an unknown outcome.
-        let what = "the memory for clients is used up, and this call holds the most";
-        let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
+        let details = "the memory for clients is used up, and this call holds the most";
+        let error = error::Error::limit_exceeded(error::Code::Unavailable, Limit::ClientsMemory, details);
         let protocol = self.protocol_mut(connection)?;
         let mut events = Vec::new();
         let mut freed = 0;
@@ -452,20 +458,21 @@ impl Gateway {
 
     fn update_memory(&mut self, id: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        let memory = connection.protocol().map_or(0, |it| it.buffered_bytes() + it.pipe().unsent_bytes());
+        let memory =
+            connection.protocol().map_or(0, |protocol| protocol.buffered_bytes() + protocol.pipe().unsent_bytes());
         self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
     }
 
-    /// Takes the requests that the driver has to answer. It must eventually answer each one.
+    /// Takes the requests that the driver has to serve. It must eventually respond to each one.
     pub fn take_requests(&mut self) -> Vec<HttpRequest> {
         std::mem::take(&mut self.requests)
     }
 
-    /// Answers a request, unless its client is gone.
+    /// Sends the response to a request, unless its client has disconnected.
     pub fn respond_to(&mut self, id: HttpRequestId, response: Response<Bytes>) {
         match id.0 {
             HttpOrigin::ReadinessCheck(check) => self.calls.readiness_checked(check, response.status().is_success()),
-            HttpOrigin::Client(stream) if self.unanswered_requests.remove(&stream).is_some() => {
+            HttpOrigin::Client(stream) if self.pending_requests.remove(&stream).is_some() => {
                 self.decrement_in_flight(stream.connection);
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
                     protocol.respond(stream.number, response);
@@ -476,8 +483,8 @@ impl Gateway {
         }
     }
 
-    /// Executes a request to the replicated service, so that the driver can answer the HTTP request `id`.
-    /// [`Gateway::take_outcomes`] returns its outcome after a later turn, within the timeout of a request.
+    /// Executes a request to the replicated service, so that the driver can respond to the HTTP request `id`.
+    /// [`Gateway::take_outcomes`] returns its outcome after a later iteration, within the request timeout.
     pub fn execute(
         &mut self,
         now: Time,
@@ -490,8 +497,8 @@ impl Gateway {
         let request =
             self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
         if let HttpOrigin::Client(stream) = id.0 {
-            match self.unanswered_requests.get_mut(&stream) {
-                Some(last) => *last = Some(request),
+            match self.pending_requests.get_mut(&stream) {
+                Some(last_request) => *last_request = Some(request),
                 None => self.calls.abandon_write(request),
             }
         }
@@ -507,11 +514,11 @@ impl Gateway {
         std::mem::take(&mut self.connections_with_output)
     }
 
-    /// Takes the bytes to send on a connection. If the output buffer was full, more may follow in the next turn.
+    /// Takes the bytes to send on a connection. If the output buffer was full, more may follow in the next iteration.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
-        let Some(open) = self.connections.get_mut(&connection) else { return Bytes::new() };
-        let output = open.protocol_mut().map_or(Bytes::new(), Protocol::take_output);
-        open.memory -= output.len();
+        let Some(state) = self.connections.get_mut(&connection) else { return Bytes::new() };
+        let output = state.protocol_mut().map_or(Bytes::new(), Protocol::take_output);
+        state.memory -= output.len();
         self.connection_memory -= output.len();
         if self.reached_limits.record("output_bytes_max", output.len() >= self.limits.output_bytes_max) {
             self.active_connections.insert(connection);
@@ -526,7 +533,7 @@ impl Gateway {
 
     // ---- Passwords.
 
-    /// Whether authentication was on at the last turn.
+    /// Whether authentication was enabled in the last iteration.
     pub fn is_auth_enabled(&self) -> bool {
         self.calls.is_auth_enabled()
     }
@@ -555,6 +562,7 @@ impl Gateway {
         self.calls.finish_password_job(now, result);
     }
 
+    /// Starts an internal call that runs `identify` to verify the credentials of `waiting`.
     fn identify(
         &mut self,
         waiting: Unverified,
@@ -567,7 +575,7 @@ impl Gateway {
         let serve = async |mut call: Call| identify(&mut call).await.map(|caller| call.report_caller(caller));
         let call = self.calls.start(client, CallOptions::default(), |call| Box::pin(serve(call)));
         if let Some(stream) = waiting.stream() {
-            self.begin_check(stream.connection, call);
+            self.begin_auth_check(stream.connection, call);
         }
         self.unverified.insert(call, waiting);
     }
@@ -575,18 +583,18 @@ impl Gateway {
     fn take_unverified(&mut self, call: CallId) -> Option<Unverified> {
         let waiting = self.unverified.remove(&call)?;
         if let Some(stream) = waiting.stream() {
-            self.end_check(stream.connection, call);
+            self.end_auth_check(stream.connection, call);
         }
         Some(waiting)
     }
 
-    /// Decides whether the rest of a long body on a stranger's connection is kept. The complete request is checked
-    /// again, like any other.
+    /// Verifies the credentials of a long request on an unauthenticated connection, to decide whether the rest of its
+    /// body is buffered or discarded. The complete request is checked again, like any other.
     fn check_long_body(&mut self, stream: StreamId, credentials: Option<HeaderValue>, is_json: bool) {
-        let open = &self.connections[&stream.connection];
-        let client = (open.caller.clone(), open.is_confidential);
+        let state = &self.connections[&stream.connection];
+        let client = (state.caller.clone(), state.is_confidential);
         self.identify(Unverified::LongBody { stream, is_json }, client, async move |call| {
-            call.admit(credentials, Need::Store).await.map(|()| call.caller().clone())
+            call.admit(credentials, AuthRequirement::Store).await.map(|()| call.caller().clone())
         });
     }
 
@@ -622,7 +630,7 @@ impl Gateway {
         let caller = request.caller.clone();
         let client = (caller.clone(), self.is_confidential(connection));
         self.identify(Unverified::Request(Box::new(request)), client, async move |call| {
-            call.hold(bytes)?;
+            call.charge_request(bytes)?;
             match header {
                 Some(header) => call.identify(&header).await,
                 None => call.check_certified_user().await.map(|()| caller),
@@ -632,23 +640,25 @@ impl Gateway {
 
     // ---- Faults.
 
-    /// Makes this member test its clients. No request can turn that on or off.
+    /// Enables fault injection according to `plan`, for testing client applications. No request can turn it on or off.
     pub fn with_faults(mut self, plan: Option<Plan>, member: NodeId) -> Self {
         self.calls.injector = plan.map(|plan| Injector::new(Decider::new(plan, member)));
         self
     }
 
-    /// If so, the driver gives each request and response of the native protocol to [`Gateway::intercept`].
+    /// Whether fault injection is enabled. If so, the driver must pass each request and response of the native protocol
+    /// to [`Gateway::intercept`].
     pub fn intercepts(&self) -> bool {
         self.calls.injector.is_some()
     }
 
-    /// Returns what may pass at once.
+    /// Passes `traffic` through fault injection, and returns the traffic to deliver now, if any.
     pub fn intercept(&mut self, now: Time, connection: ConnectionId, traffic: Traffic) -> Option<Traffic> {
         self.calls.intercept(now, connection, traffic)
     }
 
-    /// What the faults have held back until the last turn. The connections may be closed by now.
+    /// Takes the traffic that faults had held back, and released in the last iteration. Its connections may be closed
+    /// by now.
     pub fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
         std::mem::take(&mut self.released)
     }
@@ -689,47 +699,50 @@ impl Gateway {
     pub fn run_iteration(&mut self, now: Time, member: MemberStatus) {
         let was_started = self.calls.has_member_started();
         self.calls.update(now, member);
-        // Balancers skip a member in quarantine only if they have no connection to it.
+        // The member has entered quarantine. Close its connections, because a client's load balancer skips a member
+        // only if it has no connection to it.
         if was_started && !self.calls.has_member_started() {
             self.end_connections(now);
         }
         self.run_iteration_while_starting(now);
     }
 
-    /// The part of [`Gateway::run_iteration`] that needs no member status. The driver calls it directly while the member is
-    /// starting. During that time, calls are refused, and HTTP/2 connections are closed.
+    /// The part of [`Gateway::run_iteration`] that needs no member status. The driver calls it directly while the
+    /// member is starting. During that time, calls are rejected, and HTTP/2 connections are closed.
     pub fn run_iteration_while_starting(&mut self, now: Time) {
         self.call_counts.now = now;
-        let [mut for_conversions, mut for_calls] = [self.limits.work_per_turn as Work; 2];
-        let mut for_unauthenticated = self.limits.work_per_turn as Work;
+        let mut conversion_budget = self.limits.work_per_turn as Work;
+        let mut call_budget = self.limits.work_per_turn as Work;
+        let mut unauthenticated_budget = self.limits.work_per_turn as Work;
         let is_auth_enabled = self.is_auth_enabled();
         loop {
-            self.convert(&mut for_conversions);
-            self.calls.run(&mut for_calls);
+            self.convert(&mut conversion_budget);
+            self.calls.run(&mut call_budget);
             self.deliver_outputs();
             let active_connections = std::mem::take(&mut self.active_connections);
             if active_connections.is_empty()
-                && (self.unauthenticated_connections.is_empty() || for_unauthenticated == 0)
+                && (self.unauthenticated_connections.is_empty() || unauthenticated_budget == 0)
             {
                 break;
             }
             for connection in active_connections {
-                if let Some(open) = self.connections.get_mut(&connection)
-                    && open.is_unauthenticated(is_auth_enabled)
+                if let Some(state) = self.connections.get_mut(&connection)
+                    && state.is_unauthenticated(is_auth_enabled)
                 {
-                    if !std::mem::replace(&mut open.waits_to_advance, true) {
-                        let tenant = open.caller.borrowed().tenant();
+                    if !std::mem::replace(&mut state.waits_to_advance, true) {
+                        let tenant = state.caller.borrowed().tenant();
                         self.unauthenticated_connections.push_back(tenant, 1, (tenant, connection));
                     }
                     continue;
                 }
                 self.advance(now, connection);
                 let work = self.protocol(connection).map_or(0, Protocol::polling_work);
-                [for_conversions, for_calls] = [for_conversions, for_calls].map(|budget| budget.saturating_sub(work));
+                conversion_budget = conversion_budget.saturating_sub(work);
+                call_budget = call_budget.saturating_sub(work);
             }
-            self.advance_unauthenticated(now, &mut for_unauthenticated);
+            self.advance_unauthenticated(now, &mut unauthenticated_budget);
         }
-        self.reached_limits.record("work_per_turn", for_conversions.min(for_calls) == 0);
+        self.reached_limits.record("work_per_turn", conversion_budget.min(call_budget) == 0);
     }
 
     /// Advances unauthenticated connections until `budget` is used up. IP addresses are served round-robin.
@@ -738,25 +751,26 @@ impl Gateway {
     /// send its input slowly to many blocked connections, and then have all of them unblocked at once.
     fn advance_unauthenticated(&mut self, now: Time, budget: &mut Work) {
         while let Some((tenant, id)) = self.unauthenticated_connections.pop_front_if(|_| *budget > 0) {
-            let Some(open) = self.connections.get_mut(&id) else { continue };
-            open.waits_to_advance = false;
-            let bytes = open.unread_bytes().max(UNAUTHENTICATED_BYTES_MIN);
-            let events = self.advance(now, id);
+            let Some(state) = self.connections.get_mut(&id) else { continue };
+            state.waits_to_advance = false;
+            let bytes = state.unread_bytes().max(UNAUTHENTICATED_BYTES_MIN);
+            let event_count = self.advance(now, id);
             let work = bytes as Work * UNAUTHENTICATED_BYTE_WORK
-                + events as Work * UNAUTHENTICATED_EVENT_WORK
+                + event_count as Work * UNAUTHENTICATED_EVENT_WORK
                 + self.protocol(id).map_or(0, Protocol::polling_work);
             self.unauthenticated_connections.charge(tenant, work::as_bytes(work));
             *budget = budget.saturating_sub(work);
         }
     }
 
-    /// Converts messages until `budget` is used up. Tenants take turns.
+    /// Decompresses gzip messages and renders JSON until `budget` is used up. A fair queue alternates between the
+    /// tenants.
     fn convert(&mut self, budget: &mut Work) {
         let slice = self.limits.work_per_turn.div_ceil(8) as Work;
         while let Some((tenant, id)) = self.connections_to_convert.pop_front_if(|_| *budget > 0) {
-            let Some(open) = self.connections.get_mut(&id) else { continue };
-            open.waits_for_conversion = false;
-            let Some(protocol) = open.protocol_mut() else { continue };
+            let Some(state) = self.connections.get_mut(&id) else { continue };
+            state.waits_for_conversion = false;
+            let Some(protocol) = state.protocol_mut() else { continue };
             let mut events = Vec::new();
             let work = protocol.convert(slice, &mut events) + protocol.polling_work();
             events.into_iter().for_each(|event| self.handle(id, event));
@@ -768,12 +782,12 @@ impl Gateway {
     }
 
     fn queue_conversion(&mut self, id: ConnectionId) {
-        if let Some(open) = self.connections.get_mut(&id)
-            && !open.waits_for_conversion
-            && open.protocol().is_some_and(Protocol::needs_conversion)
+        if let Some(state) = self.connections.get_mut(&id)
+            && !state.waits_for_conversion
+            && state.protocol().is_some_and(Protocol::needs_conversion)
         {
-            open.waits_for_conversion = true;
-            let tenant = open.last_login.as_ref().unwrap_or(&open.caller).borrowed().tenant();
+            state.waits_for_conversion = true;
+            let tenant = state.last_login.as_ref().unwrap_or(&state.caller).borrowed().tenant();
             self.connections_to_convert.push_back(tenant, 1, (tenant, id));
         }
     }
@@ -784,7 +798,7 @@ impl Gateway {
         }
     }
 
-    /// Ends all calls, and asks the clients to reconnect elsewhere.
+    /// Ends all calls, and tells the clients to reconnect to another member.
     pub fn stop(&mut self, now: Time) {
         self.end_connections(now);
         self.active_connections.clear();
@@ -802,12 +816,12 @@ impl Gateway {
         }
     }
 
-    /// Returns the number of events that the connection has had.
+    /// Lets a connection process its input and output, and handles the resulting events. Returns the number of events.
     fn advance(&mut self, now: Time, id: ConnectionId) -> usize {
         let Some(connection) = self.connections.get_mut(&id) else { return 0 };
         let mut events = Vec::new();
-        // Do not answer the HTTP/2 preface while the member is starting. If a gRPC client got an answer, it would send
-        // its calls to this member, and would not retry a refused write.
+        // Do not respond to the HTTP/2 preface while the member is starting. If a gRPC client got a response, it would
+        // send its calls to this member, and would not retry a rejected write.
         let is_http2_before_start = connection.has_pending_http2_preface()
             && !self.calls.has_member_started()
             && connection.scope != Scope::Monitoring;
@@ -825,22 +839,21 @@ impl Gateway {
         for event in events {
             self.handle(id, event);
         }
-        if let Err(why) = result {
-            self.close(id, why);
+        if let Err(reason) = result {
+            self.close(id, reason);
         }
         event_count
     }
 
     /// Closes a connection once its remaining output is sent.
-    fn close(&mut self, connection: ConnectionId, why: String) {
-        self.closed_connections.push((connection, why));
+    fn close(&mut self, connection: ConnectionId, reason: String) {
+        self.closed_connections.push((connection, reason));
         self.cancel_all(connection);
     }
 
     fn cancel_all(&mut self, connection: ConnectionId) {
         let calls = self.call_by_stream.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
-        let streams =
-            calls.chain(self.unanswered_requests.range(StreamId::all_of(connection)).map(|(stream, _)| stream));
+        let streams = calls.chain(self.pending_requests.range(StreamId::all_of(connection)).map(|(stream, _)| stream));
         for stream in streams.copied().collect::<Vec<_>>() {
             self.cancel(stream);
         }
@@ -850,7 +863,7 @@ impl Gateway {
         if let Some(call) = self.call_by_stream.get(&stream).copied() {
             self.detach(call, Some(&error::CANCELLED));
             self.calls.cancel(call);
-        } else if let Some(request) = self.unanswered_requests.remove(&stream) {
+        } else if let Some(request) = self.pending_requests.remove(&stream) {
             request.into_iter().for_each(|request| self.calls.abandon_write(request));
             self.decrement_in_flight(stream.connection);
         }
@@ -887,7 +900,7 @@ impl Gateway {
             Event::Request { stream, request } => {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.in_flight_counts.entry(connection).or_default() += 1;
-                self.unanswered_requests.insert(stream_id(stream), None);
+                self.pending_requests.insert(stream_id(stream), None);
                 let id = HttpRequestId(HttpOrigin::Client(stream_id(stream)));
                 let scope = self.scope(connection);
                 self.accept_request(connection, HttpRequest { id, scope, caller, request });
@@ -910,7 +923,7 @@ impl Gateway {
     fn count_received(&mut self, stream: StreamId, message: &[u8]) {
         self.call_counts.received_bytes += message.len() as u64;
         let call = self.call_by_stream.get(&stream).and_then(|call| self.stream_by_call.get(call));
-        if let Some(counts) = call.and_then(|(_, started)| self.call_counts.of(*started)) {
+        if let Some(counts) = call.and_then(|(_, started)| self.call_counts.counts_of(*started)) {
             counts.received_messages += 1;
         }
     }
@@ -921,7 +934,7 @@ impl Gateway {
         }
     }
 
-    /// Starts or refuses a call. If the call's JSON body has yet to be decoded, `undecoded_json` holds the method that
+    /// Starts or rejects a call. If the call's JSON body has yet to be decoded, `undecoded_json` holds the method that
     /// decodes the body.
     fn open(
         &mut self,
@@ -944,23 +957,27 @@ impl Gateway {
         } else if scope == Scope::Surplus && !is_probe() {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
         } else if options.needs_leader && options.go_client.is_some() && self.calls.awaits_first_leader() {
-            // The error `no leader` ends a watch for good. etcd never sends it in this state, because it accepts no
-            // connection before its first leader.
+            // The Go client ends a watch permanently after the error `no leader`. etcd never sends that error in this
+            // state, because it accepts no connections until it has had a leader. So make the client retry elsewhere.
             let reject = |call: Call| -> CallFuture { Box::pin(async move { Err(call.delayed_rejection().await) }) };
             let call = self.calls.start((caller, false), options, reject);
             self.allow_decompression(stream, false);
-            self.begin_check(stream.connection, call);
+            self.begin_auth_check(stream.connection, call);
             return self.attach(call, stream, started);
         } else if !self.calls.has_member_started() || (options.needs_leader && !self.calls.has_leader()) {
             options.rejection(error::NO_LEADER)
-        } else if let Some((need, serve)) = services::find(path) {
-            let needs_auth_check = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
-            let injection =
-                self.calls.injector.as_ref().map(|it| it.begin(path, &mut credentials, options.needs_leader));
+        } else if let Some((requirement, serve)) = services::find(path) {
+            let needs_auth_check =
+                requirement != AuthRequirement::Nothing && (credentials.is_some() || self.is_auth_enabled());
+            let injection = self
+                .calls
+                .injector
+                .as_ref()
+                .map(|injector| injector.begin(path, &mut credentials, options.needs_leader));
             let can_serve_at_once = !needs_auth_check && undecoded_json.is_none() && injection.is_none();
             let admit = async move |mut call: Call| {
                 if needs_auth_check {
-                    call.admit(credentials, need).await?;
+                    call.admit(credentials, requirement).await?;
                     call.report_caller(call.caller().clone());
                 }
                 if let Some(method) = undecoded_json {
@@ -977,7 +994,7 @@ impl Gateway {
                 .start(client, options, |call| if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) });
             if needs_auth_check {
                 self.allow_decompression(stream, false);
-                self.begin_check(stream.connection, call);
+                self.begin_auth_check(stream.connection, call);
             }
             return self.attach(call, stream, started);
         } else {
@@ -990,15 +1007,15 @@ impl Gateway {
     /// Whether the limits for unauthenticated clients allow one more call. Without these limits, such clients could use
     /// up `calls_max`, because some methods need no authentication, and a call may stay open forever.
     fn has_capacity_for_unauthenticated(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
-        const PROBES_OF_CONNECTION_MAX: usize = 16;
-        const CALLS_OF_ADDRESS_MAX: usize = 1024;
+        const PROBES_PER_CONNECTION_MAX: usize = 16;
+        const CALLS_PER_ADDRESS_MAX: usize = 1024;
         if self.scope(connection) == Scope::Monitoring {
-            return self.in_flight_counts.get(&connection).is_none_or(|count| *count < PROBES_OF_CONNECTION_MAX);
+            return self.in_flight_counts.get(&connection).is_none_or(|count| *count < PROBES_PER_CONNECTION_MAX);
         }
         !self.is_auth_enabled()
             || caller.borrowed().user().is_some()
-            || self.calls.count_of(caller) < CALLS_OF_ADDRESS_MAX
-            || services::find(path).is_some_and(|(need, _)| need != Need::Nothing)
+            || self.calls.count_of(caller) < CALLS_PER_ADDRESS_MAX
+            || services::find(path).is_some_and(|(requirement, _)| requirement != AuthRequirement::Nothing)
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
@@ -1021,7 +1038,7 @@ impl Gateway {
                     else {
                         continue;
                     };
-                    if let Some(counts) = self.call_counts.of(started) {
+                    if let Some(counts) = self.call_counts.counts_of(started) {
                         counts.sent_messages += u64::from(!matches!(message, ReplyPart::Next(_)));
                     }
                     self.call_counts.sent_bytes += message.len() as u64;
@@ -1043,7 +1060,7 @@ impl Gateway {
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call).copied() {
                         self.record_login(stream.connection, caller);
                         self.allow_decompression(stream, true);
-                        self.end_check(stream.connection, call);
+                        self.end_auth_check(stream.connection, call);
                     }
                 }
                 CallOutput::CheckReadiness(check) => {
@@ -1078,7 +1095,7 @@ impl Gateway {
         self.call_counts.end(started, error);
         self.call_by_stream.remove(&stream);
         if error.is_some() {
-            self.end_check(stream.connection, call);
+            self.end_auth_check(stream.connection, call);
         }
         self.decrement_in_flight(stream.connection);
         Some(stream)

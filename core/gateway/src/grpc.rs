@@ -20,12 +20,12 @@ pub(crate) const PREFIX_LENGTH: usize = 5;
 
 /// The longest message that gRPC libraries accept.
 pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
-/// A compressed message may have this many blocks, and one more for each KiB of output.
+/// A compressed message may have this many deflate blocks, and one more for each KiB of output.
 const SHORT_BLOCKS_MAX: usize = 16;
 /// The protocol allows no more digits in `grpc-timeout`.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
-/// What a client asks for in the headers of a call.
+/// The options that a client sets in the headers of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CallOptions {
     /// The client wants an error if this member has no leader.
@@ -65,8 +65,8 @@ impl CallOptions {
         Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default(), go_client }
     }
 
-    /// The error that rejects a call without any effect because of `cause`. The Go client gets the one error after
-    /// which it retries at another member, unless it has asked to be told that there is no leader.
+    /// The error that rejects a call because of `cause`, if the call has had no effect. The Go client gets the only
+    /// error after which it retries at another member, unless it has requested an error if there is no leader.
     pub fn rejection(&self, cause: Error) -> Error {
         let wants_cause = self.needs_leader && cause.text == error::NO_LEADER.text;
         if self.go_client.is_some() && !wants_cause {
@@ -85,7 +85,7 @@ fn parse_timeout(text: &[u8]) -> Option<Nanos> {
         b'S' => Nanos::secs(1),
         b'm' => Nanos::millis(1),
         b'u' => Nanos::micros(1),
-        b'n' => Nanos::nanos(1),
+        b'n' => Nanos(1),
         _ => return None,
     };
     Some(unit.times(str::from_utf8(digits).ok()?.parse().ok()?))
@@ -119,7 +119,7 @@ pub(crate) fn is_compressed(data: &[u8]) -> bool {
 /// that the message declares.
 pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
     let failed =
-        |why| Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {why}"));
+        |reason| Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {reason}"));
     let header = GzDecoder::new(message);
     let mut rest = header.header().map(|_| *header.get_ref()).ok_or_else(|| failed("invalid gzip header"))?;
     let flags = TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
@@ -129,7 +129,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
     loop {
         let (status, read, written) = decompress(&mut state, rest, plain, length, flags);
         rest = &rest[read..];
-        length = length + written;
+        length += written;
         match status {
             _ if length > limit => {
                 let text = format!("grpc: received message after decompression larger than max {limit}");
@@ -137,7 +137,8 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
             }
             TINFLStatus::Done => break,
             TINFLStatus::HasMoreOutput => plain.resize((2 * length + 256).min(limit + 1), 0),
-            // A block of ten bits costs as much as a kilobyte of output. Real compressors make far longer blocks.
+            // Limit the number of blocks, because a block of only ten bits takes as long to decode as a kilobyte of
+            // output. Real compressors produce far longer blocks.
             TINFLStatus::BlockBoundary if blocks < SHORT_BLOCKS_MAX + length / 1024 => blocks += 1,
             TINFLStatus::BlockBoundary => return Err(failed("too many short blocks")),
             _ => return Err(failed("corrupt deflate stream")),
@@ -187,8 +188,13 @@ mod tests {
 
     #[test]
     fn a_flood_of_empty_blocks_is_rejected() {
-        let message = |n| [&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(n), &[3], &[0; 9]].concat();
-        assert_eq!([4, 5].map(|n| gunzip(&message(n), 100, &mut Vec::new()).is_ok()), [true, false]);
+        let message = |repetitions| {
+            [&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(repetitions), &[3], &[0; 9]].concat()
+        };
+        assert_eq!(
+            [4, 5].map(|repetitions| gunzip(&message(repetitions), 100, &mut Vec::new()).is_ok()),
+            [true, false]
+        );
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Body for ResponseBody {
     type Error = Infallible;
 
     fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        // Inside `hyper`, a part would not count as memory.
+        // Keep the parts here while the pipe is full, because bytes that `hyper` buffers are not counted as memory.
         if self.1.is_full() {
             return Poll::Pending;
         }
@@ -202,7 +202,7 @@ impl Http1Connection {
             .half_close(true)
             .title_case_headers(true)
             .max_header_size(HEAD_BYTES_MAX)
-            // `hyper` never shrinks its buffers. So make it read in small pieces, and keep it from copying responses.
+            // `hyper` never shrinks its buffers. So make it read in small chunks, and keep it from copying responses.
             .max_buf_size(2 * HEAD_BYTES_MAX)
             .writev(true)
             .serve_connection(pipe.clone(), Handler { current: current.clone(), pipe: pipe.clone(), body_max });
@@ -336,7 +336,7 @@ impl Protocol for Http1Connection {
             }
         }
         if self.pipe.has_ended() && self.current.borrow().exchange.has_call() {
-            // End the call now. Otherwise a watch or lock of a client that is gone would wait for ever.
+            // End the call now. Otherwise a watch or lock request of a client that has disconnected would wait forever.
             self.is_closed = true;
             return Err("closed by the client".to_owned());
         }

@@ -25,7 +25,7 @@ impl StreamId {
     }
 }
 
-/// Identifies an [`HttpRequest`](crate::HttpRequest) until the driver has answered it.
+/// Identifies an [`HttpRequest`](crate::HttpRequest) until the driver has responded to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HttpRequestId(pub(crate) HttpOrigin);
 

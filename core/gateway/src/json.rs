@@ -1,7 +1,7 @@
 //! The JSON gateway of etcd: the path of each method, and the JSON form of the messages.
 //!
 //! Both come from the `.proto` files in `core/gateway/proto`, where each method has a `google.api.http` rule. As in
-//! etcd, answers use the field names of these files, write 64-bit integers as strings and bytes in base64, and omit
+//! etcd, responses use the field names of these files, write 64-bit integers as strings and bytes in base64, and omit
 //! fields that have their default value. Requests may also have integers as JSON numbers, and field names in camelCase;
 //! unknown fields are ignored.
 
@@ -30,7 +30,8 @@ const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_fi
 
 /// The work of decoding or rendering one field.
 pub(crate) const FIELD_WORK: Work = 1000;
-/// A message of up to this many bytes is rendered in one piece. It may consist of fields of a few bytes.
+/// A message of up to this many bytes is rendered as one chunk. The limit is low, because a message may consist of many
+/// fields of a few bytes each.
 pub(crate) const CHUNK_BYTES_MAX: usize = 512;
 
 /// Estimates the number of objects and fields in a JSON body. Each such element costs far more to decode than its few
@@ -130,8 +131,8 @@ fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
         .expect("writing to a vector cannot fail");
 }
 
-/// The work of rendering one piece. A long piece is a single key or value.
-pub(crate) fn rendering(bytes: usize) -> Work {
+/// The work of rendering one chunk. A chunk that is longer than [`CHUNK_BYTES_MAX`] is a single key or value.
+pub(crate) fn rendering_work(bytes: usize) -> Work {
     FIELD_WORK * (2 + bytes.min(CHUNK_BYTES_MAX) as Work / 32) + 3 * work::copying(bytes)
 }
 
@@ -153,7 +154,8 @@ impl Encoder {
         self.open.is_empty()
     }
 
-    /// Consumes `part`, as far as `budget` allows. Returns the work.
+    /// Appends the JSON of `part` to `text`, and consumes `part` as far as `budget` allows. Returns the work that was
+    /// done.
     pub fn encode(&mut self, part: &mut Bytes, text: &mut Vec<u8>, budget: Work) -> Work {
         let mut object = Vec::new();
         let mut work = 0;
@@ -184,7 +186,7 @@ impl Encoder {
             } else {
                 // Encode an object with only this field, and then extract the value from it.
                 object.clear();
-                work += rendering(length);
+                work += rendering_work(length);
                 encode(&message.descriptor, part.split_to(prefix + length), &mut object);
                 let brackets = usize::from(field.is_list());
                 text.extend(&object["{\"\":".len() + field.name().len() + brackets..object.len() - brackets - 1]);
@@ -224,7 +226,8 @@ mod tests {
     fn a_message_in_parts_has_the_same_json_as_a_whole_one() {
         let pair = KeyValue { key: "k".into(), version: 1, ..Default::default() };
         let range = Response::ResponseRange(RangeResponse { kvs: vec![pair; 2], count: 2, ..Default::default() });
-        let responses = [range, Response::ResponsePut(Default::default())].map(|it| ResponseOp { response: Some(it) });
+        let responses =
+            [range, Response::ResponsePut(Default::default())].map(|response| ResponseOp { response: Some(response) });
         let transaction = TxnResponse { header: None, succeeded: true, responses: responses.to_vec() };
         let message = Bytes::from(transaction.encode_to_vec());
         let method = &METHODS["/v3/kv/txn"];

@@ -28,9 +28,9 @@
 //!   [JSON](exchange) runs over either HTTP/2 or [HTTP/1.1](http1). The libraries `h2` and `hyper` implement HTTP. Like
 //!   the gateway, they need no socket and no async runtime.
 //! - *Calls*: each call is a future that reads its own inbox ([`calls`]). A call has a method, the client's messages,
-//!   replies, and a final status. Nothing in this layer depends on the transport.
-//!   Before its method runs, a call authenticates its caller and checks that the caller is allowed to use the method.
-//!   [`services`] lists the right that each method requires.
+//!   replies, and a final status. Nothing in this layer depends on the transport. Before its method runs, a call
+//!   authenticates its caller and checks that the caller is allowed to use the method. [`services`] lists the
+//!   permission that each method requires.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.

@@ -12,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-/// A request of up to this many bytes is never refused for lack of memory, because every call needs more memory than
+/// A request of up to this many bytes is never rejected for lack of memory, because every call needs more memory than
 /// that for its own state.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
@@ -20,14 +20,14 @@ pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// even if JSON escapes each of its bytes.
 pub(crate) const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
 
-/// A queue frees spare capacity once it uses less than this part.
+/// A queue frees spare capacity once its length is less than its capacity divided by this number.
 const SHRINK_DIVISOR: usize = 4;
 
 /// Limits for all clients together, and for each of their streams. When the limit of calls or of sessions is reached,
-/// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_capacity).
+/// tenants with low usage can still use a small [reserve](iosdb_core::fair::has_capacity).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
+    /// Maximum number of concurrent calls, including watch streams. Further calls are rejected.
     pub calls_max: usize,
     /// Maximum bytes held in memory for one reply: the keys to be sorted, the list of leases, or a watch's events of
     /// one revision. The driver limits the total of all replies: see [`crate::Gateway::memory`].
@@ -36,7 +36,7 @@ pub struct Limits {
     pub transaction_operations_max: usize,
     /// Maximum bytes of one message from a client.
     pub message_bytes_max: usize,
-    /// While all calls together hold more bytes than this, large requests are refused, except from tenants that hold
+    /// While all calls together hold more bytes than this, large requests are rejected, except from tenants that hold
     /// little memory. All long range reads in progress share a separate limit of the same size, plus a reserve.
     pub request_memory_max: usize,
     /// A stream pauses while its client has more than this many bytes of unread replies. The same limit applies
@@ -44,16 +44,17 @@ pub struct Limits {
     pub unread_bytes_max: usize,
     /// The flow control window of a watch: how many bytes of events the member may send ahead of the client's reads.
     pub watch_credit_bytes: u32,
-    /// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by one event.
+    /// Bytes of events in one fragment, if the client requests fragments. A fragment can exceed this by one event.
     pub fragment_bytes: usize,
     /// How often a watch with `progress_notify` gets a notification while it has no events.
     pub progress_interval: Nanos,
-    /// The lifetime of tokens that a login at this member sets for the cluster.
+    /// The lifetime of auth tokens. If it is set, each login at this member makes it the token TTL of the whole
+    /// cluster.
     pub token_ttl: Option<TokenTtl>,
     /// Streams that wait for their client are aborted once their HTTP/2 connection has made no progress for this long.
     pub stall_timeout: Nanos,
-    /// How long a call waits for memory, or for its member to get on with a snapshot. Clients that stop reading keep
-    /// their memory, so without this timeout the call could wait forever.
+    /// How long a call waits for memory, or for its member to make progress on a snapshot. Clients that stop reading
+    /// keep their memory, so without this timeout the call could wait forever.
     pub wait_timeout: Nanos,
     /// Maximum bytes of a call's messages that wait to be handled. A call that exceeds the limit is ended.
     pub inbox_bytes_max: usize,
@@ -62,30 +63,32 @@ pub struct Limits {
     /// Once a session has this many requests in flight, further requests use the next session.
     pub session_requests_max: usize,
     /// Maximum number of sessions, not counting the session for urgent requests (lease keep-alives and health checks).
-    /// When all sessions are full, requests are refused.
+    /// When all sessions are full, requests are rejected.
     pub sessions_max: usize,
     /// Maximum number of leases refreshed by one request.
     pub refresh_batch_max: usize,
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
-    /// The [work](iosdb_core::work) of one turn for calls, again for gzip and JSON, and again for the input of
-    /// unauthenticated connections. The last item may exceed the limit. No heartbeat leaves during a turn, and a CPU
-    /// limit of 0.05 cores makes a turn twenty times as long.
+    /// The [work](iosdb_core::work) budget of one iteration. Three budgets have this size: one for calls, one for gzip
+    /// and JSON, and one for the input of unauthenticated connections. The last unit of work may exceed its budget. An
+    /// iteration must be short, because no heartbeat is sent during it, and a CPU limit of 0.05 cores makes it twenty
+    /// times as long.
     pub work_per_turn: usize,
 }
 
-/// How long the token of a login lasts.
+/// How long an auth token stays valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenTtl {
-    /// Use renews the token.
+    /// The token expires after it has been unused for this long. Using the token renews it.
     Idle(Nanos),
-    /// The token ends this long after the login, by the time of day. The member accepts no other kind of token.
-    /// The number is a fingerprint of the signing key, so that a new key revokes all tokens.
+    /// The token expires this long after the login, by wall-clock time. The member accepts no other kind of token. The
+    /// number is a fingerprint of the signing key, so that a new key revokes all tokens.
     Fixed(Nanos, u64),
 }
 
 impl TokenTtl {
-    /// White space in `key` does not count, because the files of the members may differ in it.
+    /// A fixed lifetime for the signing key `key`. White space in the key is ignored, because it may differ between the
+    /// key files of the members.
     pub fn fixed(ttl: Nanos, key: &[u8]) -> Self {
         let key: Vec<u8> = key.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let digest: [u8; 32] = Sha256::digest(key).into();
@@ -93,8 +96,8 @@ impl TokenTtl {
     }
 
     pub fn duration(self) -> Nanos {
-        let (Self::Idle(span) | Self::Fixed(span, _)) = self;
-        span
+        let (Self::Idle(duration) | Self::Fixed(duration, _)) = self;
+        duration
     }
 }
 
@@ -124,8 +127,8 @@ impl Default for Limits {
     }
 }
 
-/// Takes the first item of a queue that belongs to one stream. Only its items count as memory, so it must not keep the
-/// capacity of a past burst.
+/// Takes the first item of a queue that belongs to one stream, and frees spare capacity. Only the queue's items are
+/// counted as memory, so the queue must not keep the capacity of a past burst.
 pub(crate) fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
     if queue.capacity() > SHRINK_DIVISOR * (queue.len() + 1) {
         queue.shrink_to(2 * queue.len());
@@ -136,7 +139,7 @@ pub(crate) fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
 /// The limits that a gateway has reached. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReachedLimits {
-    /// The names of the fields of [`Limits`] that have caused work to be split, deferred or refused.
+    /// The names of the fields of [`Limits`] that have caused work to be split, deferred or rejected.
     fields: Rc<RefCell<BTreeSet<&'static str>>>,
     rejections: Rc<RefCell<Rejections>>,
 }

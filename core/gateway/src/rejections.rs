@@ -1,6 +1,6 @@
-//! The limits that can cause a refusal, and their names in errors and metrics.
+//! The limits that can cause a rejection, and their names in errors and metrics.
 
-/// The metric that counts refusals by their [`Limit`].
+/// The metric that counts rejections by their [`Limit`].
 pub const REJECTIONS_METRIC: &str = "ios_limit_refusals_total";
 
 /// An operator-visible limit that can make a call or a watch fail.
@@ -22,7 +22,7 @@ pub enum Limit {
     User,
 }
 
-/// The number of refusals at each limit, in the order of [`Limit::ALL`].
+/// The number of rejections for each limit, in the order of [`Limit::ALL`].
 pub type Rejections = [u64; Limit::ALL.len()];
 
 impl Limit {

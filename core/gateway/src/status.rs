@@ -8,7 +8,7 @@ use iosdb_core::{
     permissions::AuthStatus,
 };
 
-/// The state of the member, which the driver passes to every [turn](crate::Gateway::run_iteration).
+/// The state of the member, which the driver passes to every [iteration](crate::Gateway::run_iteration).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     pub status: Status,
@@ -30,7 +30,7 @@ impl MemberStatus {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
 
-    /// Whether the member is a learner. As in etcd, a learner refuses calls that need the leader.
+    /// Whether the member is a learner. As in etcd, a learner rejects calls that need the leader.
     pub(crate) fn is_learner(&self) -> bool {
         self.status.role == ReportedRole::Learner
     }

@@ -21,10 +21,11 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus room for its encoding.
+/// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus a margin for its
+/// encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
-/// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
-/// while a request is unanswered, and `h2` stops reading while it cannot write its answer to a client's ping.
+/// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read while a
+/// request awaits its response, and `h2` stops reading while it cannot write its response to a client's ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Maximum bytes buffered for the socket, by default. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
@@ -58,12 +59,12 @@ pub(crate) enum Event {
         stream: u32,
         message: Bytes,
     },
-    /// A plain HTTP request that does not start a call. The driver answers it.
+    /// A plain HTTP request that does not start a call. The driver responds to it.
     Request {
         stream: u32,
         request: Request<Bytes>,
     },
-    /// The body of a request has become longer than a stranger's may be.
+    /// The body of a request has exceeded the size that an unauthenticated client may send.
     LongBody {
         stream: u32,
         credentials: Option<http::HeaderValue>,
@@ -79,7 +80,7 @@ pub(crate) enum Event {
     Cancel {
         stream: u32,
     },
-    /// The transport has refused a message because of this limit.
+    /// The transport has rejected a message because of this limit.
     Rejected(Limit),
     /// The transport has taken this many bytes of the call's queued replies.
     ReplyConsumed {
@@ -156,7 +157,7 @@ pub(crate) trait Protocol {
     /// Ends one of [`Protocol::abortable_streams`] at once, and discards its buffers.
     fn abort(&mut self, _stream: u32, _error: Error, _events: &mut Vec<Event>) {}
 
-    /// Starts a graceful shutdown: refuses new calls, and notifies the client.
+    /// Starts a graceful shutdown: rejects new calls, and notifies the client.
     fn stop(&mut self);
 
     /// Aborts the streams that have waited too long for their client. Returns whether there are any.
@@ -170,11 +171,11 @@ pub(crate) trait Protocol {
     /// Ends a call, after the messages that are queued.
     fn finish(&mut self, stream: u32, result: Result<(), Error>);
 
-    /// Answers an [`Event::Request`].
+    /// Responds to an [`Event::Request`].
     fn respond(&mut self, stream: u32, response: Response<Bytes>);
 
-    /// Discards the body of an [`Event::LongBody`], and responds at its end. Has no effect on a request that is already
-    /// being served.
+    /// Discards the body of an [`Event::LongBody`], and sends `response` once the whole body has arrived. Has no effect
+    /// on a request that is already being served.
     fn reject_body(&mut self, stream: u32, response: Response<Bytes>);
 
     /// Whether messages wait for [`Protocol::convert`].
@@ -185,7 +186,7 @@ pub(crate) trait Protocol {
         false
     }
 
-    /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work.
+    /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work that was done.
     fn convert(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
 
     /// The work of a [`Protocol::advance`] that finds nothing to do.

@@ -1,5 +1,5 @@
-//! The version of etcd that a member reports. Clients enable features depending on this version, and some refuse old
-//! versions: Kubernetes asks for the progress of watches only if the version is at least 3.5.13, and `kubeadm` 1.34
+//! The version of etcd that a member reports. Clients enable features depending on this version, and some reject old
+//! versions: Kubernetes requests the progress of watches only if the version is at least 3.5.13, and `kubeadm` 1.34
 //! requires 3.5.24.
 
 use std::fmt;

@@ -35,14 +35,14 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 const MEMORY_POLL_INTERVAL: Nanos = Nanos::millis(20);
 /// Maximum number of [elements](json::count_elements) in one JSON body.
 const JSON_ELEMENTS_MAX: usize = 1 << 15;
-/// A call yields after `work_per_turn` divided by this number.
+/// A call yields to other calls once its work in one poll exceeds `work_per_turn` divided by this number.
 const SLICE_DIVISOR: usize = 64;
 
 /// The work of one message besides its bytes: allocations, queues and frames.
 pub(super) const MESSAGE_WORK: Work = 4 * work::RESPONSE;
 
 /// The work of decoding a message, and encoding it in another form.
-pub(crate) const fn translating(bytes: usize) -> Work {
+pub(crate) const fn translation_work(bytes: usize) -> Work {
     MESSAGE_WORK + 4 * work::copying(bytes)
 }
 
@@ -53,11 +53,12 @@ pub(crate) struct Call {
     pub(super) options: CallOptions,
     /// Whether the connection may carry a password.
     pub(super) is_confidential: bool,
-    /// Whether all reads are local, and writes are refused.
+    /// Whether all reads are served from this member's local state, and writes are rejected.
     pub(super) is_stale: bool,
-    /// No header shows a later revision. Only the fault of a stale read lowers it.
+    /// The highest revision that a response header may show. Only an injected stale read lowers it from `u64::MAX`.
     pub(super) revision_max: Revision,
-    /// When the caller gives up. It is the start of the call if the caller has not said so.
+    /// When the caller's timeout expires. If the caller has sent no timeout, this is the time at which the call
+    /// started.
     pub(super) deadline: Time,
     pub(super) inbox: Rc<RefCell<Inbox>>,
     pub(super) shared: Rc<RefCell<Shared>>,
@@ -68,7 +69,8 @@ impl Call {
         self.shared.borrow().now
     }
 
-    /// `kind` is an index into [`crate::CallCounts::nested_operations`].
+    /// Counts an operation that a transaction has executed. `kind` is an index into
+    /// [`crate::CallCounts::nested_operations`].
     pub fn count_nested_operation(&self, kind: usize) {
         self.shared.borrow_mut().nested_operations[kind] += 1;
     }
@@ -77,7 +79,7 @@ impl Call {
         &self.caller
     }
 
-    /// Reads the status of this member, as of the current turn of the gateway.
+    /// Reads the status of this member, as of the current iteration of the gateway.
     pub fn with_member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
         read(self.shared.borrow().member.as_ref().expect("calls start only after the member has started"))
     }
@@ -115,12 +117,13 @@ impl Call {
 
     // ---- Work.
 
-    /// Charges the work that the call is about to do. Yields first if the call has used up its slice of the turn.
-    pub async fn spend(&self, work: Work) {
-        poll_fn(|_| self.poll_spend(work)).await;
+    /// Charges the work that the call is about to do. Yields first if the call has used up its slice of the iteration's
+    /// work budget.
+    pub async fn charge_work(&self, work: Work) {
+        poll_fn(|_| self.poll_charge_work(work)).await;
     }
 
-    pub(super) fn poll_spend(&self, work: Work) -> Poll<()> {
+    pub(super) fn poll_charge_work(&self, work: Work) -> Poll<()> {
         let Shared { slice, limits, .. } = &mut *self.shared.borrow_mut();
         if !std::mem::take(&mut slice.is_resumed) && slice.work + work > (limits.work_per_turn / SLICE_DIVISOR) as Work
         {
@@ -147,7 +150,7 @@ impl Call {
     /// Waits for the only message of a unary call, and counts it toward the call's memory until the call ends.
     pub async fn request(&self) -> Result<Bytes, Error> {
         let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
-        self.hold(request.len())?;
+        self.charge_request(request.len())?;
         Ok(request)
     }
 
@@ -159,16 +162,16 @@ impl Call {
         if elements > JSON_ELEMENTS_MAX {
             return Err(error::REQUEST_TOO_LARGE);
         }
-        self.spend(elements as Work * json::FIELD_WORK).await;
+        self.charge_work(elements as Work * json::FIELD_WORK).await;
         let messages = method.decode(&body)?.into_iter().map(CallEvent::Message);
         messages.chain([CallEvent::EndOfMessages]).for_each(|event| self.inbox.borrow_mut().push(event));
-        self.release_hold(body.len());
+        self.release_request(body.len());
         Ok(())
     }
 
-    /// Counts a request of `bytes` bytes toward the call's memory until the call ends. Fails if there is no room for
-    /// the request. Small requests are not counted.
-    pub fn hold(&self, bytes: usize) -> Result<(), Error> {
+    /// Counts a request of `bytes` bytes toward the call's memory until the call ends. Fails if the memory for requests
+    /// is full and the call's tenant has used up its guaranteed share. Small requests are not counted.
+    pub fn charge_request(&self, bytes: usize) -> Result<(), Error> {
         if bytes > SMALL_REQUEST_BYTES {
             if self.inbox.borrow().memory.total() > self.limits().request_memory_max && !self.is_within_share() {
                 return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
@@ -179,8 +182,8 @@ impl Call {
         Ok(())
     }
 
-    /// Releases the `bytes` that were passed to [`Call::hold`], before the call ends.
-    pub fn release_hold(&self, bytes: usize) {
+    /// Releases the `bytes` that were passed to [`Call::charge_request`], before the call ends.
+    pub fn release_request(&self, bytes: usize) {
         if bytes > SMALL_REQUEST_BYTES {
             self.release_memory(bytes);
             let mut inbox = self.inbox.borrow_mut();
@@ -214,9 +217,11 @@ impl Call {
         poll_fn(|_| {
             let inbox = &mut *self.inbox.borrow_mut();
             if let Some(bytes) = inbox.next_size() {
-                return self.poll_spend(translating(bytes)).map(|()| inbox.pop().expect("an event has a size"));
+                return self
+                    .poll_charge_work(translation_work(bytes))
+                    .map(|()| inbox.pop().expect("an event has a size"));
             }
-            if deadline.is_some_and(|deadline| self.is_due(deadline)) {
+            if deadline.is_some_and(|deadline| self.check_timer(deadline)) {
                 return Poll::Ready(CallEvent::Timeout);
             }
             Poll::Pending
@@ -224,14 +229,14 @@ impl Call {
         .await
     }
 
-    /// Waits for `span`. Events that arrive meanwhile stay in the inbox.
-    pub async fn sleep(&self, span: Nanos) {
-        let end = self.now() + span;
-        poll_fn(|_| if self.is_due(end) { Poll::Ready(()) } else { Poll::Pending }).await;
+    /// Waits for `duration`. Events that arrive meanwhile stay in the inbox.
+    pub async fn sleep(&self, duration: Nanos) {
+        let end = self.now() + duration;
+        poll_fn(|_| if self.check_timer(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// Whether `at` has passed. If not, sets a timer that polls this call at that time.
-    pub(super) fn is_due(&self, at: Time) -> bool {
+    pub(super) fn check_timer(&self, at: Time) -> bool {
         let mut shared = self.shared.borrow_mut();
         let is_due = shared.now >= at;
         if !is_due {
@@ -322,7 +327,7 @@ impl Call {
         self.shared.borrow().reached_limits.record(name, is_reached)
     }
 
-    /// Counts a refusal that does not end the call.
+    /// Counts a rejection that does not end the call.
     pub fn count_rejection(&self, limit: Limit) {
         self.shared.borrow().reached_limits.count_rejection(limit);
     }

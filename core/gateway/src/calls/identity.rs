@@ -1,4 +1,4 @@
-//! Authenticates the caller, and checks the rights that do not depend on keys.
+//! Authenticates the caller, and checks the permissions that do not depend on keys.
 //!
 //! A token or password resolves to a user name and a password version. The store checks both on every request, so
 //! changing the password or deleting the user takes effect despite the caches here. An open stream, however, stays
@@ -26,14 +26,14 @@ use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash, VALID_TOKE
 use sha2::{Digest, Sha256};
 
 const CACHED_TOKENS_MAX: usize = 4096;
-/// A verified token is cached for at most its TTL divided by this number. After that, the store is asked again.
+/// A verified token is cached for at most its TTL divided by this number. After that, the store must verify it again.
 const CACHE_TTL_DIVISOR: u64 = 10;
 const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
 const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
 /// The authorization that a method requires while authentication is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
+pub(crate) enum AuthRequirement {
     Nothing,
     /// Any authenticated user. The method accesses data only through the store, which authorizes each request.
     Store,
@@ -71,17 +71,17 @@ impl Call {
     }
 
     /// Authenticates the call with `credentials`, and checks that the caller satisfies `need`.
-    pub async fn admit(&mut self, credentials: Option<HeaderValue>, need: Need) -> Result<(), Error> {
+    pub async fn admit(&mut self, credentials: Option<HeaderValue>, requirement: AuthRequirement) -> Result<(), Error> {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
             self.count_against_caller_tenant()?;
         }
-        match need {
+        match requirement {
             _ if !self.auth_status().is_enabled => Ok(()),
-            Need::Nothing => Ok(()),
-            Need::Store if self.caller.borrowed().user().is_some() => self.check_certified_user().await,
-            Need::Store => self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await,
-            Need::Permission(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
+            AuthRequirement::Nothing => Ok(()),
+            AuthRequirement::Store if self.caller.borrowed().user().is_some() => self.check_certified_user().await,
+            AuthRequirement::Store => self.authorize(AuthRequest::Check(ClusterPermission::User).to_bytes()).await,
+            AuthRequirement::Permission(permission) => self.authorize(AuthRequest::Check(permission).to_bytes()).await,
         }
     }
 
@@ -176,10 +176,13 @@ impl Call {
             }
         }
         let address = self.caller.borrowed().address().map(|address| address.ip());
-        let failures = fingerprint.map(|it| self.shared.borrow_mut().passwords.count_failure(address, it));
-        // Nothing slows down the repetitions of a wrong password, so they must not each get a line.
+        let failures =
+            fingerprint.map(|fingerprint| self.shared.borrow_mut().passwords.count_failure(address, fingerprint));
+        // Repeated attempts with the same wrong password are not slowed down, so logging each of them could flood the
+        // log. Log only when the count reaches a power of two.
         if let Some(failures) = failures.filter(|count| count.is_power_of_two()) {
-            // A name that no user has is not logged: people sometimes type their password in its place.
+            // An unknown user name is not logged, because people sometimes type their password into the field for the
+            // name.
             let user = (last_tried_version != Some(0)).then_some(name.as_str());
             tracing::warn!(target: "audit", caller = %self.caller, user, failures, "a login has failed");
         }
@@ -187,13 +190,14 @@ impl Call {
     }
 
     /// Verifies a password and issues a token. A token consists of a secret and the log index at which the secret's
-    /// hash was stored. A fixed end is part of the secret, so the hash covers it, and every member keeps to it.
+    /// hash was stored. If tokens have a fixed lifetime, the expiry time is part of the secret. The hash then covers
+    /// the expiry time, so a client cannot change it, and every member enforces it.
     pub async fn issue_token(&self, credentials: &Credentials) -> Result<String, Error> {
-        let is_off = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
+        let is_auth_disabled = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
         if !self.auth_status().is_enabled {
             // This member may lag, so confirm with a fresh read. A denial implies that authentication is enabled.
             match self.read_recent(AuthRequest::Status.to_bytes()).await {
-                Ok(reply) if is_off(auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
+                Ok(reply) if is_auth_disabled(auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
                 Err(error) if !error.is_denial() => return Err(error),
                 _ => {}
             }
@@ -228,42 +232,45 @@ impl Call {
         }
     }
 
+    /// The hash under which the store knows the token with this secret.
     fn token_hash(&self, secret: &str) -> TokenHash {
         match self.limits().token_ttl {
-            // No secret has a dot, so no client can supply the fingerprint itself.
+            // A secret never contains a dot, so a client cannot append the key's fingerprint to the secret itself.
             Some(TokenTtl::Fixed(_, key)) => Sha256::digest(format!("{secret}.{key}")).into(),
             _ => Sha256::digest(secret).into(),
         }
     }
 
-    /// Resolves a token to a caller, and renews one without a fixed end, so that it lasts half of its TTL after
-    /// each use.
+    /// Resolves a token to a caller. A token without a fixed expiry time is also renewed if necessary, so that it stays
+    /// valid for at least half of its TTL after each use.
     async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
         let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
-        let fixed_end = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
-        let has_ended = match fixed_end {
+        let fixed_expiry = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
+        let has_expired = match fixed_expiry {
             Some(end) => self.with_member(|member| member.unix_ns) >= end,
             None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(..))),
         };
-        if has_ended {
+        if has_expired {
             return Ok(self.caller.rejected());
         }
         let hash = self.token_hash(secret);
-        let (revision, now, applied) = self.with_member(|it| (it.auth.revision, it.status.log_time, it.status.applied));
+        let (revision, now, applied) =
+            self.with_member(|member| (member.auth.revision, member.status.log_time, member.status.applied));
         if let Some(cached) =
-            self.shared.borrow().tokens.get(&hash).filter(|it| it.revision == revision && now < it.until)
+            self.shared.borrow().tokens.get(&hash).filter(|cached| cached.revision == revision && now < cached.until)
         {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
         // If this member has not applied the token's log entry yet, a local read would reject a valid token.
         let mode = if index > applied { LINEARIZABLE } else { STALE };
-        let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
-        let Ok(AuthReply::Token { user, version, end, ttl }) = found else { return Ok(self.caller.rejected()) };
+        let reply = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
+        let Ok(AuthReply::Token { user, version, end, ttl }) = reply else { return Ok(self.caller.rejected()) };
         let cache_ttl = Nanos(ttl.0 / CACHE_TTL_DIVISOR);
-        // The cache entry lasts until log time moves, which it may not do for a whole interval between two ticks.
-        let left = end.since(now + cache_ttl);
-        if fixed_end.is_none() && left < Nanos(ttl.0 / 2) + tick_interval(left) {
+        // The cache entry stays valid until log time advances, and log time may stand still for a whole tick interval.
+        // So the renewal comes one tick interval earlier.
+        let remaining = end.since(now + cache_ttl);
+        if fixed_expiry.is_none() && remaining < Nanos(ttl.0 / 2) + tick_interval(remaining) {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
@@ -289,6 +296,7 @@ impl Call {
         if password.len() > PASSWORD_BYTES_MAX { Err(error::PASSWORD_TOO_LONG) } else { Ok(()) }
     }
 
+    /// Runs a password job, and waits for its result: the hash, or `None` if the password is wrong.
     async fn run_job(&self, tenant: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
         let address = self.caller.borrowed().address().map(|address| address.ip());
         let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, (address, tenant), job));

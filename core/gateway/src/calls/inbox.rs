@@ -103,7 +103,8 @@ pub(super) struct Inbox {
     /// The call counts against the fair share of this tenant.
     pub tenant: iosdb_core::fair::Tenant,
     events: VecDeque<CallEvent>,
-    /// How many events of the store each of the first `events` holds. Filled only for metrics, and once for each.
+    /// For each of the first entries of `events`, the number of store events that it contains. The counts are computed
+    /// only when metrics need them, and only once for each entry.
     store_event_counts: VecDeque<u32>,
     pub completions: Vec<(RequestId, Completion)>,
     pub memory: Memory,
@@ -179,7 +180,7 @@ impl Inbox {
         Some(event)
     }
 
-    /// Number of the store's events that wait here.
+    /// Number of store events that are queued in this inbox.
     pub fn pending_events(&mut self) -> u64 {
         let uncounted = self.events.range(self.store_event_counts.len()..);
         self.store_event_counts.extend(uncounted.map(|event| match event {

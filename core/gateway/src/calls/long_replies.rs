@@ -35,7 +35,7 @@ impl LongReplies {
     }
 }
 
-/// A call's permit for a long reply, or its place in the queue for one. Released on drop.
+/// A call's permit for a long reply, or its position in the queue for one. Released on drop.
 pub(crate) struct LongReply {
     call: CallId,
     tenant: Tenant,
@@ -50,8 +50,8 @@ impl LongReply {
         Self { call: call.id, tenant, shared: call.shared.clone(), is_granted: false }
     }
 
-    /// Takes a permit if it is this call's turn. Returns whether the call holds a permit.
-    pub fn is_granted(&mut self) -> bool {
+    /// Takes a permit if this call is next in the queue. Returns whether the call holds a permit.
+    pub fn try_acquire(&mut self) -> bool {
         let shared = &mut *self.shared.borrow_mut();
         if next_call(shared) == Some(self.call) {
             shared.long_replies.stop_waiting(self.tenant, self.call);
@@ -64,9 +64,9 @@ impl LongReply {
 
     pub async fn wait(&mut self, call: &Call) -> Result<(), Error> {
         let deadline = call.now() + call.limits().wait_timeout;
-        poll_fn(|_| match self.is_granted() {
+        poll_fn(|_| match self.try_acquire() {
             true => Poll::Ready(Ok(())),
-            false if call.is_due(deadline) => Poll::Ready(Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory))),
+            false if call.check_timer(deadline) => Poll::Ready(Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory))),
             false => Poll::Pending,
         })
         .await

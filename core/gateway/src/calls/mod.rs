@@ -7,8 +7,9 @@
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
 //! queued messages, and the call's watches are paused at the node while too many events are queued. The
-//! [`crate::Gateway`] limits the memory of all calls together. A call [pays](Call::spend) for its work, and yields
-//! when its slice is used up. Tenants take turns, and what does not fit into one turn waits for the next.
+//! [`crate::Gateway`] limits the memory of all calls together. A call is [charged](Call::charge_work) for its work, and
+//! yields when its slice of the work budget is used up. A fair queue alternates between the tenants, and work that does
+//! not fit into one iteration of the gateway waits for the next.
 
 mod call;
 mod identity;
@@ -19,8 +20,8 @@ mod requests;
 mod state;
 mod unavailable;
 
-pub(crate) use call::{Call, translating};
-pub(crate) use identity::{Need, auth_reply, credentials_of};
+pub(crate) use call::{Call, translation_work};
+pub(crate) use identity::{AuthRequirement, auth_reply, credentials_of};
 pub(crate) use inbox::CallEvent;
 pub(crate) use injection::Injector;
 pub use injection::Traffic;
@@ -80,7 +81,7 @@ pub(crate) struct Calls {
     last_call: CallId,
     /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
-    /// The calls whose clients have asked, with the header `hasleader`, that they fail if the member has no leader.
+    /// The calls that must fail if the member has no leader. Clients request this with the header `hasleader`.
     leader_required: BTreeSet<CallId>,
     leaderless_since: Option<Time>,
     /// The start of the last period of unavailability for which the waiting calls were woken.
@@ -305,7 +306,8 @@ impl Calls {
     fn next_completion(&self) -> Option<(RequestId, Completion)> {
         let shared = &mut *self.shared.borrow_mut();
         let password = shared.passwords.done.pop_front().map(|(id, result)| (id, Completion::Password(result)));
-        password.or_else(|| shared.sessions.next_outcome(shared.now).map(|(id, it)| (id, Completion::Store(it))))
+        password
+            .or_else(|| shared.sessions.next_outcome(shared.now).map(|(id, outcome)| (id, Completion::Store(outcome))))
     }
 
     pub fn take_outputs(&mut self) -> Vec<CallOutput> {
@@ -429,7 +431,7 @@ impl Calls {
         id
     }
 
-    /// Ends the retries of a write of [`Calls::execute`]. Its outcome is still reported.
+    /// Stops the retries of a write that was submitted with [`Calls::execute`]. Its outcome is still reported.
     pub fn abandon_write(&mut self, request: RequestId) {
         self.shared.borrow_mut().sessions.abandon_write(request);
     }
@@ -464,7 +466,7 @@ impl Calls {
         }
     }
 
-    /// Answers [`CallOutput::CheckReadiness`].
+    /// Delivers the driver's response to [`CallOutput::CheckReadiness`].
     pub fn readiness_checked(&mut self, request: RequestId, is_ready: bool) {
         self.complete(request, Completion::Readiness(is_ready));
     }
@@ -477,9 +479,12 @@ impl Calls {
             }
             (Some(Recipient::UnauthenticatedWrite(id)), Completion::Store(outcome)) => {
                 // If the read was not denied, authentication has just been turned off, and a retry will succeed.
-                let why =
-                    if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Rejection::NotReady) };
-                shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why }));
+                let reason = if let Outcome::NotDone { why: reason } = outcome {
+                    reason
+                } else {
+                    WhyNotDone::Refused(Rejection::NotReady)
+                };
+                shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why: reason }));
             }
             (Some(Recipient::Compactor), Completion::Store(outcome)) => {
                 let has_compacted = error::result_of(outcome)

@@ -1,7 +1,7 @@
 //! The requests that a call sends to the cluster: reads and writes of the store, watches, and administration.
 
 use super::{
-    call::{Call, MESSAGE_WORK, translating},
+    call::{Call, MESSAGE_WORK, translation_work},
     inbox::Completion,
     state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, Shared},
 };
@@ -26,14 +26,15 @@ use std::{
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 pub const REQUEST_TIMEOUT: Nanos = Nanos::secs(7);
-/// The limit for a slow cluster or a patient caller. A request may stay in its session after its caller has gone.
+/// The upper bound of the request timeout, which grows if the cluster is slow or the caller has a long timeout. A bound
+/// is needed because a request may stay in its session after its caller has disconnected.
 const REQUEST_TIMEOUT_MAX: Nanos = Nanos::secs(60);
 
 fn read_only() -> Error {
     Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
 }
 
-/// Ends the retries of a write when its call stops waiting for it.
+/// Stops the retries of a write when its call no longer waits for it.
 struct AbandonOnDrop<'c> {
     call: &'c Call,
     request: RequestId,
@@ -46,12 +47,13 @@ impl Drop for AbandonOnDrop<'_> {
 }
 
 impl Shared {
-    /// How long a request may take whose caller waits for `patience`. That counts only at a member with a leader, so
-    /// that the caller of a member that is cut off has time left for another one.
-    pub(super) fn request_timeout(&self, patience: Nanos) -> Nanos {
+    /// The timeout of a request whose caller is willing to wait for `caller_timeout`. The caller's timeout is honored
+    /// only while this member has a leader, so that the caller of a partitioned member has time left to try another
+    /// member.
+    pub(super) fn request_timeout(&self, caller_timeout: Nanos) -> Nanos {
         let Some(MemberStatus { status, .. }) = &self.member else { return REQUEST_TIMEOUT };
-        let patience = if status.leader.is_some() { patience } else { Nanos::ZERO };
-        status.timeout.times(3).max(patience).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)
+        let caller_timeout = if status.leader.is_some() { caller_timeout } else { Nanos::ZERO };
+        status.timeout.times(3).max(caller_timeout).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)
     }
 }
 
@@ -87,8 +89,8 @@ impl Call {
             if self.with_member(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
             }
-            // Schedule the next check for a leader: `is_due` sets a timer when it returns false.
-            while self.is_due(check_at) {
+            // Schedule the next check for a leader: `check_timer` sets a timer when it returns false.
+            while self.check_timer(check_at) {
                 check_at = self.now() + LEADER_CHECK_INTERVAL;
             }
             execution.as_mut().poll(context).map(Some)
@@ -131,7 +133,8 @@ impl Call {
         let mut submission = Submission::default();
         let request =
             self.start_request(|shared, id| submission = shared.sessions.submit(shared.now, id, store_request));
-        // A late keep-alive does no harm, and may save the lease.
+        // An urgent request, such as a keep-alive, is not abandoned: executing it late does no harm, and may save the
+        // lease.
         let _guard = (!is_urgent).then(|| AbandonOnDrop { call: self, request });
         let (Completion::Store(outcome), rejection) = self.completion_or_rejection(request, submission).await else {
             return Err(error::UNEXPECTED_REPLY);
@@ -185,8 +188,8 @@ impl Call {
         self.query_node(|tag| ClientRequest::new(tag, request)).await
     }
 
-    /// Whether the driver answers `/readyz` with success.
-    pub async fn is_ready(&self) -> bool {
+    /// Whether the driver would report success for `/readyz`.
+    pub async fn check_readiness(&self) -> bool {
         let request = self.start_request(|shared, id| shared.outputs.push(CallOutput::CheckReadiness(id)));
         matches!(self.completion(request).await, Completion::Readiness(true))
     }
@@ -204,7 +207,7 @@ impl Call {
         watch
     }
 
-    /// Lets the member send `credit` more bytes of a watch's events, and asks for a progress notification.
+    /// Lets the member send `credit` more bytes of a watch's events, and requests a progress notification.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
         let request = ClientRequest::new(watch.0, Body::WatchCredit { credit });
         let shared = &mut *self.shared.borrow_mut();
@@ -237,7 +240,7 @@ impl Call {
         let inbox = &mut *self.inbox.borrow_mut();
         let Some(index) = inbox.completions.iter().position(|(id, _)| *id == request) else { return Poll::Pending };
         let bytes = inbox.completions[index].1.size();
-        ready!(self.poll_spend(translating(bytes)));
+        ready!(self.poll_charge_work(translation_work(bytes)));
         inbox.memory.remove(bytes);
         Poll::Ready(inbox.completions.swap_remove(index).1)
     }

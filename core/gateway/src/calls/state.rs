@@ -28,9 +28,9 @@ pub(crate) enum CallOutput {
     Identified(CallId, Caller),
     /// The outcome of a store request that was executed for the driver.
     Executed(HttpRequestId, Outcome),
-    /// A fault breaks the connection of this call. The call itself may go on.
+    /// An injected fault breaks the connection of this call. The call itself may keep running.
     Break(CallId),
-    /// A fault no longer holds this back, on a connection of the native protocol.
+    /// Traffic of a native connection that an injected fault had held back, and that must now be delivered.
     Release(ConnectionId, Traffic),
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum CallOutput {
 #[derive(Clone, Copy)]
 pub(super) enum Recipient {
     Call(CallId),
-    /// The gateway's driver, which asked for a store request in order to answer this HTTP request.
+    /// The gateway's driver, which submitted a store request in order to respond to this HTTP request.
     Driver(HttpRequestId),
     /// Like `Driver`, for an unauthenticated write. The gateway has submitted a read instead, which gets the same
     /// denial as the write but does not enter the log.
@@ -46,11 +46,11 @@ pub(super) enum Recipient {
     Compactor,
 }
 
-/// One poll of a call.
+/// The work accounting for one poll of a call.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Slice {
     pub work: Work,
-    /// The call has yielded for its next piece of work, so that piece may have any size.
+    /// The call yielded before its next unit of work, so that unit is now allowed whatever its size.
     pub is_resumed: bool,
     /// The call has more to do, and must be polled again.
     pub has_yielded: bool,

@@ -79,7 +79,7 @@ impl Call {
         }
         let Unavailability { reason, since, .. } = self.unavailability()?;
         let delay = self.rejection_delay(reason);
-        if !self.is_due((since + self.grace_period()).max(waiting_since + delay)) {
+        if !self.check_timer((since + self.grace_period()).max(waiting_since + delay)) {
             return None;
         }
         Some(self.options.rejection(match reason {
@@ -129,20 +129,20 @@ impl Call {
         Ok(())
     }
 
-    /// Waits for `request`, but fails once `patience` has passed if the member is unavailable. The request may still be
+    /// Waits for `request`, but fails once `timeout` has passed if the member is unavailable. The request may still be
     /// executed, so it must be harmless to repeat, as the renewal of a lease is.
     pub async fn give_up_if_unavailable<T>(
         &self,
-        patience: Nanos,
+        timeout: Nanos,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let give_up_at = self.now() + patience;
+        let give_up_at = self.now() + timeout;
         let mut request = pin!(request);
         poll_fn(|context| {
             let result = request.as_mut().poll(context);
             if result.is_pending()
                 && let Some(Unavailability { since, .. }) = self.unavailability()
-                && self.is_due(give_up_at.max(since + self.grace_period()))
+                && self.check_timer(give_up_at.max(since + self.grace_period()))
             {
                 return Poll::Ready(Err(error::TIMED_OUT));
             }
@@ -151,7 +151,7 @@ impl Call {
         .await
     }
 
-    /// Sends the Go client to its next endpoint.
+    /// Returns, after a short delay, the error that makes the Go client retry at its next endpoint.
     pub async fn delayed_rejection(&self) -> Error {
         self.sleep(DELAY_MIN).await;
         error::NO_CONNECTION

@@ -1,4 +1,4 @@
-//! The users and roles in a database of etcd.
+//! Reads the users and roles in an etcd database, and loads them into a store.
 
 use super::{AUTH, AUTH_ENABLED, DatabaseError, INVALID_RECORD, ROLES, USERS, bolt::Reader, decode};
 use crate::{
@@ -14,6 +14,7 @@ use std::{
     io::{Read, Seek},
 };
 
+/// The authentication state of an etcd database.
 #[derive(Default)]
 pub struct Access {
     pub is_enabled: bool,
@@ -38,7 +39,8 @@ impl Access {
         })?;
         file.scan(USERS, &mut |name, row| {
             let mut user: authpb::User = decode(row)?;
-            user.roles.retain(|role| roles.contains_key(role) || BUILT_IN_ROLES.iter().any(|(it, _)| it == role));
+            user.roles
+                .retain(|role| roles.contains_key(role) || BUILT_IN_ROLES.iter().any(|(built_in, _)| built_in == role));
             let has_password = !user.password.is_empty() && user.options.is_none_or(|options| !options.no_password);
             let password_hash = has_password.then(|| text(&user.password)).transpose()?;
             users.insert(text(name)?, Account { password_hash, roles: user.roles });
@@ -47,13 +49,13 @@ impl Access {
         Ok(Self { is_enabled, users, roles })
     }
 
-    /// Fails if a user or role would not work in Ios. `store` must have none yet.
+    /// Adds the users and roles to `store`, which must have none yet. Fails if a user or role would not work in Ios.
     pub fn load_into(&self, store: &mut Store) -> Result<(), DatabaseError> {
-        let reject = |kind: &str, name: &str, why: String| {
-            DatabaseError::Unsupported(format!("change the {kind} {name:?} in etcd first: {why}"))
+        let reject = |kind: &str, name: &str, reason: String| {
+            DatabaseError::Unsupported(format!("change the {kind} {name:?} in etcd first: {reason}"))
         };
         let mut load =
-            |kind, name, request| store.load_auth(request).map_err(|why| reject(kind, name, why.to_string()));
+            |kind, name, request| store.load_auth(request).map_err(|error| reject(kind, name, error.to_string()));
         for (role, permissions) in &self.roles {
             load("role", role, AuthRequest::AddRole { name: role })?;
             for Permission { key, end, allow } in permissions {
@@ -73,7 +75,8 @@ impl Access {
     }
 }
 
-/// etcd may list a range twice, and its old versions accepted empty keys and ranges.
+/// The permissions of an etcd role. Duplicate ranges are merged, because etcd may list a range twice. Empty keys and
+/// empty ranges, which old versions of etcd accepted, are normalized or dropped.
 fn permissions(role: authpb::Role) -> Vec<Permission> {
     let mut ranges = BTreeMap::new();
     for authpb::Permission { perm_type, key, range_end: end } in role.key_permission {

@@ -1,5 +1,5 @@
-//! The file format of bbolt: a B+tree of buckets, each of which is a B+tree of rows. The libraries for it map a file
-//! into memory and trust it, and cannot write a stream.
+//! Reads and writes the file format of bbolt: a B+tree of buckets, each of which is a B+tree of rows. Existing
+//! libraries are not used, because they map the file into memory, trust its content, and cannot write to a stream.
 //!
 //! ```text
 //! page     id u64, kind u16, count u16, further pages u32, elements, their keys and values
@@ -8,13 +8,13 @@
 //! bucket   root u64, sequence u64, and if the root is 0, a leaf page
 //! meta     magic u32, version u32, page size u32, flags u32, a bucket, free list u64, pages u64, transaction u64, FNV
 //! ```
-//! Numbers are little-endian. The pages 0 and 1 are meta pages, of which the later transaction counts.
+//! Numbers are little-endian. Pages 0 and 1 are meta pages, and the one with the higher transaction id is current.
 
 use super::DatabaseError;
 use iosdb_store::Cursor;
 use std::io::{Read, Seek, SeekFrom};
 
-/// With the version of the format.
+/// The magic number in the low 32 bits, and the format version in the high 32 bits.
 const MAGIC: u64 = 2 << 32 | 0xED0C_DAED;
 /// The length of a page's header, of an element, and of a bucket.
 const HEADER: usize = 16;
@@ -28,9 +28,9 @@ const META: u32 = 4;
 const NO_FREE_LIST: u64 = u64::MAX;
 
 pub const PAGE_BYTES: usize = 4096;
-/// Nodes are written at this size. With several pages in each, little space stays unused.
+/// The size at which the writer splits nodes. A node spans several pages, so that little of its space stays unused.
 const NODE_BYTES: usize = 8 * PAGE_BYTES;
-/// bbolt splits a node of more than four large rows.
+/// The largest node that is read. bbolt splits a node that has more than four large rows, which bounds a node's size.
 const NODE_BYTES_MAX: u64 = 256 << 20;
 const DEPTH_MAX: usize = 32;
 
@@ -41,6 +41,7 @@ pub fn is_database(start: &[u8]) -> bool {
     start.get(HEADER..MAGIC_END) == Some(&MAGIC.to_le_bytes())
 }
 
+/// The 64-bit FNV-1a hash, which is the checksum of a meta page.
 fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
@@ -69,11 +70,12 @@ impl Meta {
 
 type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<(), DatabaseError>;
 
-/// Reads one node at a time.
+/// Reads a bbolt file one node at a time.
 pub struct Reader<F> {
     file: F,
     meta: Meta,
-    /// The pages that the current scan may still read. So a scan ends in linear time, wherever damaged nodes point.
+    /// The number of pages that the current scan may still read. This bound makes a scan finish in linear time, even if
+    /// corrupted nodes point to each other.
     page_budget: u64,
 }
 
@@ -112,7 +114,7 @@ impl<F: Read + Seek> Reader<F> {
         }
     }
 
-    /// Scans the whole bucket.
+    /// Returns the value of `key`. This scans the whole bucket.
     pub fn get(&mut self, bucket: &str, key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {
         let mut value = None;
         self.scan(bucket, &mut find(key, &mut value))?;
@@ -131,6 +133,7 @@ impl<F: Read + Seek> Reader<F> {
         let mut header = [0; HEADER];
         self.file.seek(SeekFrom::Start(id * self.meta.page_bytes))?;
         self.file.read_exact(&mut header)?;
+        // The low 64 bits of the header are the page's id, and the high 32 bits count the node's further pages.
         let fields = u128::from_le_bytes(header);
         let pages = (fields >> 96) as u64 + 1;
         let bytes = pages * self.meta.page_bytes;
@@ -145,6 +148,7 @@ impl<F: Read + Seek> Reader<F> {
     }
 }
 
+/// A visitor that stores the value of the key `wanted` in `found`.
 fn find(wanted: &[u8], found: &mut Option<Vec<u8>>) -> impl FnMut(&[u8], &[u8]) -> Result<(), DatabaseError> {
     move |key, value| {
         if key == wanted {
@@ -170,7 +174,7 @@ fn visit_node(node: &[u8], visit: Visit<'_>) -> Result<Vec<u64>, DatabaseError> 
     let mut rest = node.get((count + 1) * HEADER..).filter(|_| kind == LEAF).ok_or(INVALID_PAGE)?;
     for at in elements {
         let [_, offset, key_bytes, value_bytes] = words(at)?.map(|word| word as usize);
-        // Rows that overlap would let a small file fill the memory.
+        // Each row must begin where the previous one ends. With overlapping rows, a small file could fill the memory.
         if offset != node.len() - rest.len() - at {
             return Err(INVALID_PAGE);
         }
@@ -182,7 +186,7 @@ fn visit_node(node: &[u8], visit: Visit<'_>) -> Result<Vec<u64>, DatabaseError> 
 
 // ---- Writing.
 
-/// A key with its value, or in a branch with the id of a page.
+/// A key and its value. In a branch, the value is the id of the child page.
 type Row = (Vec<u8>, Vec<u8>);
 
 /// The pages that follow the meta pages.
@@ -197,6 +201,7 @@ impl Pages {
         2 + self.count
     }
 
+    /// Appends a node, padded to whole pages. Returns the id of its first page.
     fn write(&mut self, kind: u32, are_buckets: bool, rows: &[Row]) -> u64 {
         let id = self.next_id();
         let start = self.unsent.len();
@@ -206,7 +211,7 @@ impl Pages {
         id
     }
 
-    /// Writes the rest of all buckets, which must be sorted by name. Returns the meta pages.
+    /// Writes the remaining nodes of all buckets, which must be sorted by name. Returns the two meta pages.
     pub fn finish(&mut self, buckets: impl IntoIterator<Item = (&'static str, Tree)>) -> Vec<u8> {
         let rows: Vec<Row> = buckets.into_iter().map(|(name, tree)| (name.into(), tree.finish(self))).collect();
         let root = self.write(LEAF, true, &rows);
@@ -221,7 +226,7 @@ impl Pages {
     }
 }
 
-/// Returns the number of pages that the node needs.
+/// Appends the encoded node to `out`, without padding. Returns the number of pages that the node needs.
 fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &[Row]) -> usize {
     let data_bytes = |(key, value): &Row| key.len() + if kind == LEAF { value.len() } else { 0 };
     let push = |out: &mut Vec<u8>, words: [usize; 2]| {
@@ -248,7 +253,8 @@ fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &
     pages
 }
 
-/// Builds a bucket from sorted rows. It holds only the last node of each level, leaves first, with its size.
+/// Builds a bucket from sorted rows. Only the last node of each level of the tree is kept in memory, together with its
+/// size in bytes. Level 0 has the leaves.
 #[derive(Default)]
 pub struct Tree(Vec<(Vec<Row>, usize)>);
 
@@ -265,7 +271,8 @@ impl Tree {
         let (rows, bytes) = &mut self.0[level];
         *bytes += size(&row);
         rows.push(row);
-        // bbolt requires two children of every branch, and so also of the last one.
+        // bbolt requires at least two children in every branch, so two rows are held back for the last branch of a
+        // level.
         let rows_min = if level == 0 { 1 } else { 2 };
         if HEADER + *bytes > NODE_BYTES && rows.len() >= 2 * rows_min {
             let full: Vec<Row> = rows.drain(..rows.len() - rows_min).collect();
@@ -279,7 +286,7 @@ impl Tree {
         self.push_at(pages, level + 1, (rows[0].0.clone(), id.to_le_bytes().into()));
     }
 
-    /// Returns the bucket's value in the root.
+    /// Writes the remaining nodes. Returns the value that represents this bucket in the root bucket.
     fn finish(mut self, pages: &mut Pages) -> Vec<u8> {
         let mut level = 0;
         let mut bucket = vec![0; HEADER];
@@ -290,6 +297,7 @@ impl Tree {
         }
         let (rows, bytes) = self.0.pop().unwrap_or_default();
         if level == 0 && bytes < PAGE_BYTES / 4 {
+            // A small bucket is stored inline: its leaf follows the bucket's header.
             encode_node(&mut bucket, 0, LEAF, false, &rows);
         } else {
             let root = pages.write(if level == 0 { LEAF } else { BRANCH }, false, &rows);

@@ -1,4 +1,5 @@
-//! The database of etcd, and the format of its snapshots: a [bbolt file](bolt), and in a snapshot its SHA-256.
+//! Reads and writes etcd's database, which is a [bbolt file](bolt). An etcd snapshot is such a file followed by its
+//! SHA-256 hash.
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |
@@ -11,8 +12,8 @@
 //! | `iosParts` | a counter | that backup's parts, except for its entries |
 //! | `iosKeys` | a counter | the [`Provenance`](iosdb_store::Provenance) of the entries |
 //!
-//! Ios adds the last three buckets, so that a restore of its own snapshot loses nothing. An etcd that runs on the file
-//! keeps them without updating them. So they count only while the digest matches the other buckets.
+//! Ios adds the last three buckets, so that a restore of its own snapshot loses nothing. If etcd runs on the file, it
+//! keeps these buckets but does not update them. So they are used only if the digest still matches the other buckets.
 
 mod access;
 mod bolt;
@@ -44,7 +45,7 @@ const AUTH_ENABLED: &[u8] = b"authEnabled";
 const HEAD: &[u8] = b"head";
 const DIGEST: &[u8] = b"digest";
 
-/// Each text continues a sentence that begins with the name of the file.
+/// Why a database cannot be read. Each message continues a sentence that begins with the name of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
     #[error("is cut off: its end is missing")]
@@ -77,14 +78,14 @@ struct Lease {
     ttl_seconds: i64,
 }
 
-/// A hash of the rows that hold etcd's state, in any order.
+/// A hash of the rows that hold etcd's state. It does not depend on the order in which the rows are added.
 #[derive(Default)]
 struct Digest(u64);
 
 impl Digest {
     const BUCKETS: [&str; 5] = [KEYS, LEASES, AUTH, USERS, ROLES];
 
-    /// The empty row that `etcdutl snapshot restore --bump-revision` adds does not count.
+    /// Adds a row to the hash. Empty rows are ignored, because `etcdutl snapshot restore --bump-revision` adds one.
     fn add(&mut self, bucket: &str, key: &[u8], value: &[u8]) {
         if Self::BUCKETS.contains(&bucket) && !value.is_empty() {
             let hash = [bucket.as_bytes(), key, value].iter().fold(0, |seed, bytes| xxh3_64_with_seed(bytes, seed));

@@ -1,4 +1,4 @@
-//! Reads the current state from a database of etcd. Its history is left out.
+//! Reads the current state from an etcd database, without its history.
 
 use super::{
     Access, COMPACTIONS, DIGEST, DatabaseError, Digest, HEAD, INVALID_RECORD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS,
@@ -24,7 +24,8 @@ pub struct Database<F>(Reader<F>);
 
 pub struct State {
     pub machine: Machine<Store>,
-    /// The cluster of Ios that wrote the file. `None` if etcd has written or changed it.
+    /// The backup header and the configuration of the Ios cluster that wrote the file. `None` if etcd has written or
+    /// changed the file.
     pub origin: Option<(Head, ConfigurationSpec)>,
 }
 
@@ -37,6 +38,7 @@ impl<F: Read + Seek> Database<F> {
     pub fn verify(&mut self) -> Result<bool, DatabaseError> {
         let file = self.0.file();
         let length = file.seek(SeekFrom::End(0))?;
+        // The size of a database is a multiple of 512 bytes, and a snapshot appends a SHA-256 hash of 32 bytes.
         match length % 512 {
             0 => return Ok(false),
             1..32 => return Err(DatabaseError::CutOff),
@@ -62,11 +64,11 @@ impl<F: Read + Seek> Database<F> {
         Access::read(&mut self.0)
     }
 
-    /// Fills `machine`, which must be empty.
+    /// Loads the database into `machine`, which must be empty.
     pub fn state(&mut self, mut machine: Machine<Store>) -> Result<State, DatabaseError> {
         let (revision, keys) = self.keys()?;
         if let Some(head) = self.current_head()? {
-            return self.own_state(machine, Head { revision, ..head }, keys);
+            return self.load_ios_state(machine, Head { revision, ..head }, keys);
         }
         let store = machine.service_mut();
         let mut leases = BTreeSet::new();
@@ -79,14 +81,15 @@ impl<F: Read + Seek> Database<F> {
             store.load_lease(LeaseId(id.cast_unsigned()), ttl).ok_or(INVALID_RECORD)
         })?;
         for row in keys.into_values() {
-            // etcd too keeps a key whose lease is missing.
+            // As in etcd, a key whose lease is missing is kept.
             let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
             load(store, &KeyValue { lease, ..row }, &Provenance::default())?;
         }
         Ok(State { machine, origin: None })
     }
 
-    fn own_state(
+    /// Loads a file that Ios wrote and that etcd has not changed, including the state in the buckets that Ios added.
+    fn load_ios_state(
         &mut self,
         machine: Machine<Store>,
         head: Head,
@@ -102,12 +105,13 @@ impl<F: Read + Seek> Database<F> {
         let mut rows = keys.into_values();
         self.0.scan(IOS_KEYS, &mut |_, provenances| {
             let mut provenances = provenances.as_chunks().0.iter();
-            provenances.try_for_each(|it| load(machine.service_mut(), &rows.next().ok_or(INVALID_RECORD)?, it))
+            provenances
+                .try_for_each(|provenance| load(machine.service_mut(), &rows.next().ok_or(INVALID_RECORD)?, provenance))
         })?;
         rows.next().map_or(Ok(State { machine, origin: Some((head, configuration)) }), |_| Err(INVALID_RECORD))
     }
 
-    /// The head that Ios wrote, unless etcd has changed the state since.
+    /// The backup header that Ios wrote into the file. `None` if there is none, or if etcd has changed the state since.
     fn current_head(&mut self) -> Result<Option<Head>, DatabaseError> {
         let Some(line) = self.0.get(IOS_HEAD, HEAD)? else { return Ok(None) };
         let mut digest = Digest::default();
@@ -126,16 +130,18 @@ impl<F: Read + Seek> Database<F> {
         Head::parse(&line).map(Some).ok_or(INVALID_RECORD)
     }
 
+    /// The current revision, and the latest row of every key that is not deleted.
     fn keys(&mut self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>), DatabaseError> {
-        // A compaction may have removed the last rows.
+        // A compaction may have removed the newest rows, so the revision is at least that of the last compaction.
         let [finished, scheduled] = COMPACTIONS.map(|key| self.meta_number(key));
         let mut revision = finished?.max(scheduled?).max(1);
         let mut keys = BTreeMap::new();
         let exists = self.0.scan(KEYS, &mut |position, value| {
             revision = revision.max(number(position)?);
             let row: KeyValue = decode(value)?;
+            // A position has 17 bytes: the revision, `_` and a counter. The suffix `t` marks a deletion.
             match position.get(17..) {
-                // `--bump-revision` leaves such a row.
+                // `etcdutl snapshot restore --bump-revision` leaves such an empty row.
                 Some(b"") if value.is_empty() => {}
                 Some(b"") => drop(keys.insert(row.key.clone(), row)),
                 Some(b"t") => drop(keys.remove(&row.key)),

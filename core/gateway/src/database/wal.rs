@@ -1,6 +1,7 @@
 //! Reads enough of etcd's write-ahead log to tell whether a member's database is up to date.
 //!
-//! A record follows a word with its length in the low 56 bits, and is padded to whole words. Zeros follow the last one.
+//! Each record is preceded by a 64-bit word that has the record's length in its low 56 bits, and is padded to a
+//! multiple of 8 bytes. The last record is followed by zeros.
 
 use super::{DatabaseError, INVALID_RECORD, decode};
 use prost::Message;
@@ -37,10 +38,11 @@ struct MemberChange {
     json: Vec<u8>,
 }
 
+/// A summary of etcd's write-ahead log.
 #[derive(Default, Debug)]
 pub struct Wal {
     pub last_index: u64,
-    /// 1 until the first election.
+    /// The term of the last entry. It is 1 until the first election.
     pub last_term: u64,
     /// No entry above this index holds a request.
     pub last_request: u64,
@@ -68,7 +70,7 @@ impl Wal {
         Ok(())
     }
 
-    /// An entry replaces those from its index on.
+    /// Records an entry. As in Raft, the entry replaces all entries from its index on. Returns `None` if it is invalid.
     fn append(&mut self, Entry { kind, term, index, data }: Entry) -> Option<()> {
         let is_request = kind == REQUEST_ENTRY && !data.is_empty();
         self.last_request = if is_request { index } else { self.last_request.min(index.checked_sub(1)?) };

@@ -1,7 +1,8 @@
 //! Turns a snapshot of Ios into a snapshot of etcd, block by block.
 //!
-//! etcd sorts its rows by revision, and Ios its entries by key. So all rows are filed under the snapshot's revision.
-//! Older revisions are marked as compacted. Clients still see each key's true revisions, which etcd takes from the row.
+//! etcd sorts its rows by revision, but Ios sorts its entries by key. So all rows are stored under the snapshot's
+//! revision, and older revisions are marked as compacted. Clients still see each key's true revisions, because etcd
+//! reads them from the row's value.
 
 use super::{
     AUTH, AUTH_ENABLED, COMPACTIONS, DIGEST, Digest, HEAD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS, LEASES, Lease, META,
@@ -22,11 +23,12 @@ use iosdb_store::{BackupFilter, Pair, Record, files::backup::Head};
 use prost::Message;
 use std::{collections::BTreeMap, mem};
 
-/// etcd expects these even if they are empty.
+/// etcd expects these buckets to exist even if they are empty.
 const BUCKETS: [&str; 7] = ["alarm", "cluster", "members", "members_removed", LEASES, USERS, ROLES];
 
-/// Produces all pages but the first two, which depend on the others. So a stream needs two passes, of which the first
-/// only finds the [`Layout`]. The same blocks give the same pages.
+/// Produces all pages of the database except the two meta pages at its start, which depend on all other pages. So
+/// streaming a database takes two passes, of which the first only computes the [`Layout`]. This works because the same
+/// blocks always give the same pages.
 pub struct Writer {
     head: Head,
     filter: BackupFilter,
@@ -36,23 +38,27 @@ pub struct Writer {
     parts: u64,
     keys: u64,
     auth: AuthStatus,
-    foreign_hashes: usize,
+    non_bcrypt_hashes: usize,
 }
 
+/// The information that is known only after a complete pass of the [`Writer`].
 pub struct Layout {
     pub first_pages: Vec<u8>,
     /// The number of users whose password etcd cannot verify.
-    pub foreign_hashes: usize,
+    pub non_bcrypt_hashes: usize,
 }
 
 impl Writer {
     pub fn new(head: Head) -> Self {
         let buckets = BUCKETS.map(|name| (name, Tree::default())).into();
-        let (filter, pages, digest, auth) = Default::default();
-        Self { head, filter, pages, buckets, digest, parts: 0, keys: 0, auth, foreign_hashes: 0 }
+        let filter = BackupFilter::default();
+        let pages = Pages::default();
+        let digest = Digest::default();
+        let auth = AuthStatus::default();
+        Self { head, filter, pages, buckets, digest, parts: 0, keys: 0, auth, non_bcrypt_hashes: 0 }
     }
 
-    /// Returns the pages that this block completes.
+    /// Converts the next block of the Ios snapshot. Returns the pages that this block completes.
     pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         let whole_parts = self.filter.feed(block)?;
         let mut rest = &whole_parts[..];
@@ -80,7 +86,7 @@ impl Writer {
         Ok(mem::take(&mut self.pages.unsent))
     }
 
-    /// Also returns the last pages.
+    /// Completes the database. Returns its layout and its last pages.
     pub fn finish(mut self) -> Result<(Layout, Vec<u8>), SnapshotError> {
         mem::take(&mut self.filter).finish()?;
         if self.keys == 0 {
@@ -93,7 +99,7 @@ impl Writer {
         self.put(AUTH, "authRevision", (self.auth.revision + 1).to_be_bytes());
         self.put(IOS_HEAD, DIGEST, self.digest.0.to_be_bytes());
         self.put(IOS_HEAD, HEAD, self.head.line());
-        let layout = Layout { first_pages: self.pages.finish(self.buckets), foreign_hashes: self.foreign_hashes };
+        let layout = Layout { first_pages: self.pages.finish(self.buckets), non_bcrypt_hashes: self.non_bcrypt_hashes };
         Ok((layout, self.pages.unsent))
     }
 
@@ -117,7 +123,7 @@ impl Writer {
             }
             Record::Auth(status) => self.auth = status,
             Record::User { name, password_hash, roles } => {
-                self.foreign_hashes += password_hash.iter().filter(|hash| !hash.starts_with("$2")).count();
+                self.non_bcrypt_hashes += password_hash.iter().filter(|hash| !hash.starts_with("$2")).count();
                 let row = User {
                     name: name.clone().into(),
                     options: Some(UserAddOptions { no_password: password_hash.is_none() }),
@@ -140,6 +146,7 @@ impl Writer {
         self.buckets.entry(bucket).or_default().push(&mut self.pages, (key, value));
     }
 
+    /// The key of a row in etcd's bucket of keys: the snapshot's revision, and `counter` as the sub-revision.
     fn revision(&self, counter: u64) -> Vec<u8> {
         [&self.head.revision.0.to_be_bytes()[..], b"_", &counter.to_be_bytes()].concat()
     }

@@ -49,7 +49,7 @@ pub(super) struct Stream {
     taken_bytes: usize,
     /// Whether the client's messages may be compressed with gzip.
     uses_gzip: bool,
-    /// False while the call waits for the check of its caller.
+    /// False while the call waits for its caller to be authenticated.
     pub may_decompress: bool,
     is_public: bool,
     message_max: usize,
@@ -60,8 +60,9 @@ pub(super) struct Stream {
     reply: Option<SendStream<Bytes>>,
     /// Parts of messages that `h2` has not taken yet.
     unsent_parts: VecDeque<Bytes>,
-    /// The bytes that were sent of the first unsent part. Its rest keeps them allocated.
-    sent_of_part: usize,
+    /// The number of bytes already sent from the first of `unsent_parts`. They stay allocated until the whole part is
+    /// sent.
+    part_bytes_sent: usize,
     quiet_polls: u8,
     /// The result of the call, which is sent after its messages.
     pub end: Option<Result<(), Error>>,
@@ -79,7 +80,8 @@ impl Stream {
         let encoding = request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity");
         let uses_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
         let end = encoding.filter(|_| !uses_gzip).map(|encoding| {
-            // One byte of HPACK can repeat a long header.
+            // Truncate the value in the error, because with HPACK a client can repeat a long header by sending one
+            // byte.
             let encoding = String::from_utf8_lossy(&encoding.as_bytes()[..encoding.len().min(32)]);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
             Err(Error::with_text(Code::Unimplemented, text))
@@ -109,7 +111,7 @@ impl Stream {
             responder,
             reply: None,
             unsent_parts: VecDeque::new(),
-            sent_of_part: 0,
+            part_bytes_sent: 0,
             quiet_polls: 0,
             end,
         }
@@ -186,7 +188,7 @@ impl Stream {
         self.body = None;
         self.buffer = BytesMut::new();
         self.unsent_parts = VecDeque::new();
-        self.sent_of_part = 0;
+        self.part_bytes_sent = 0;
         events.extend(error.limit.map(Event::Rejected));
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
@@ -212,7 +214,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Both halves of a split buffer keep its whole allocation alive. So a short message or a short rest is copied.
+    /// Takes the first `length` bytes of the buffer. Both halves of a split buffer keep its whole allocation alive, so
+    /// a short message or a short remainder is copied.
     fn take_buffered(&mut self, length: usize) -> Bytes {
         let message = self.buffer.split_to(length);
         self.taken_bytes += length;
@@ -252,19 +255,20 @@ impl Stream {
         !self.unsent_parts.is_empty() || (self.body.is_some() && is_incomplete)
     }
 
-    /// Whether there is nothing to do until the client or the service acts, and neither of them has to.
+    /// Whether the stream has nothing to do until the client or the service sends something, and is not waiting for
+    /// either of them.
     pub fn is_quiet(&self) -> bool {
         self.buffer.is_empty() && self.end.is_none() && !self.waits_for_client()
     }
 
-    /// Returns true once in [`QUIET_POLLS_MAX`] calls while the stream is quiet.
+    /// Counts a poll. Returns true once in every [`QUIET_POLLS_MAX`] consecutive polls in which the stream is quiet.
     pub fn count_quiet_poll(&mut self) -> bool {
         self.quiet_polls = if self.is_quiet() { self.quiet_polls % QUIET_POLLS_MAX + 1 } else { 0 };
         self.quiet_polls == QUIET_POLLS_MAX
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.buffer.len() + self.sent_of_part + self.unsent_parts.iter().map(Bytes::len).sum::<usize>()
+        self.buffer.len() + self.part_bytes_sent + self.unsent_parts.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
@@ -304,7 +308,7 @@ impl Stream {
                     Err(_) => return 0,
                 },
             };
-            sent_bytes += send_part(reply, part, &mut self.sent_of_part);
+            sent_bytes += send_part(reply, part, &mut self.part_bytes_sent);
             if !part.is_empty() {
                 break;
             }

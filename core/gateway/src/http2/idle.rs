@@ -1,7 +1,8 @@
 //! The calls of a connection that are not polled, because nothing has happened to them for a while.
 //!
-//! One connection may carry thousands of watches or waiters for locks. Polling all of them for each message would take
-//! the number of streams times the number of messages. A call in here has no buffered bytes and cannot be stalled.
+//! One connection may carry thousands of watches or waiters for locks. If all of them were polled for each message, the
+//! work would be the number of streams times the number of messages. An idle call has no buffered bytes and cannot be
+//! stalled.
 
 use super::call::Stream;
 use std::{
@@ -13,7 +14,8 @@ use std::{
 #[derive(Default)]
 pub(super) struct IdleCalls {
     pub streams: BTreeMap<u32, Stream>,
-    /// The streams for which `h2` has news. There is only one thread, but a waker must be `Sync`.
+    /// The streams that `h2` has woken. The mutex is needed only because a waker must be `Sync`: there is just one
+    /// thread.
     woken: Arc<Mutex<Vec<u32>>>,
 }
 

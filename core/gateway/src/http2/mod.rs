@@ -1,5 +1,5 @@
 //! One HTTP/2 connection, as a state machine over bytes. A stream carries a gRPC [`call`] or a [`plain`] request,
-//! depending on its content type. Plain requests occur because curl, browsers and Go programs use HTTP/2 for everything
+//! depending on its content type. Plain requests occur because curl, browsers and Go clients use HTTP/2 for everything
 //! over TLS.
 //!
 //! The crate `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls `h2` until it makes no more
@@ -8,9 +8,9 @@
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
 //!
-//! *Timeouts.* As in etcd, a connection and its streams may be silent for ever. A stream is *stalled* if its client
-//! stops in the middle of a request, or does not read the reply. After `stall_timeout` without progress the stalled
-//! streams are aborted, and the others go on.
+//! *Timeouts.* As in etcd, a connection and its streams may be silent forever. A stream is *stalled* if its client
+//! stops in the middle of a request, or does not read the reply. After `stall_timeout` without progress, the stalled
+//! streams are aborted, and the others continue.
 
 mod call;
 mod idle;
@@ -53,8 +53,9 @@ pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 /// Maximum number of streams that a client may reset before the gateway accepts them. A higher number counts as an
 /// attack (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 2048;
-/// Maximum number of unread `SETTINGS` and `GOAWAY` frames. Each visits all streams.
-const BROADCASTS_MAX: usize = 16;
+/// Maximum number of unread `SETTINGS` and `GOAWAY` frames. They are expensive, because `h2` visits all streams for
+/// each.
+const EXPENSIVE_FRAMES_MAX: usize = 16;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
 pub(crate) const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
@@ -89,8 +90,8 @@ pub(crate) struct Http2Connection {
     retained: RetainedMemory,
     /// Whether the client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,
-    /// Since when a stream is stalled while the connection makes no progress: no call begins, no message arrives, and
-    /// no part of a reply is sent.
+    /// The time since which some stream has been stalled while the connection has made no progress. Progress means that
+    /// a call begins, a message arrives, or a part of a reply is sent.
     stalled_since: Option<Time>,
     stall_timeout: Nanos,
     /// Whether the next [`Protocol::advance`] aborts the stalled streams.
@@ -166,7 +167,7 @@ impl Http2Connection {
                 stream.receive(*number, has_resets, context, events);
                 return false;
             }
-            // A poll without news leaves the waker with `h2`, both for data and for a reset.
+            // If this poll finds nothing, `h2` keeps the waker, and wakes it when data or a reset arrives.
             let event_count = events.len();
             stream.receive(*number, true, &mut Context::from_waker(&self.idle.waker(*number)), events);
             events.len() == event_count && stream.is_quiet()
@@ -226,8 +227,9 @@ impl Http2Connection {
         self.calls.get_mut(&number)
     }
 
-    /// Includes the streams that `h2` has not handed over. It responds to some by itself, for example if their headers
-    /// are too long, and keeps them for as long as the client does not read those responses.
+    /// The number of streams, including those that `h2` has not handed over. `h2` responds to some streams by itself,
+    /// for example if their headers are too long, and keeps them for as long as the client does not read those
+    /// responses.
     fn stream_count(&self) -> usize {
         self.calls.len() + self.idle.streams.len() + self.plain.len() + self.filter.new_streams
     }
@@ -241,7 +243,7 @@ impl Http2Connection {
 impl Protocol for Http2Connection {
     fn receive(&mut self, bytes: &[u8]) {
         if self.pipe.unread_bytes() == 0 {
-            self.filter.broadcasts = 0;
+            self.filter.expensive_frames = 0;
         }
         self.pipe.receive(|input| self.filter.process(bytes, input));
         self.has_resets |= self.filter.take_reset();
@@ -357,9 +359,11 @@ impl Protocol for Http2Connection {
                 work += stream.decompress(*number, events);
             }
         }
-        // The stream with the least to render goes first, so that a busy watch cannot starve the calls beside it.
-        let waiting = self.plain.values_mut().map(|plain| &mut plain.exchange).filter(|it| it.needs_rendering());
-        work + waiting.min_by_key(|it| it.unrendered_bytes).map_or(0, |exchange| exchange.render(budget))
+        // The stream with the least to render goes first, so that a busy watch cannot starve other calls on its
+        // connection.
+        let waiting =
+            self.plain.values_mut().map(|plain| &mut plain.exchange).filter(|exchange| exchange.needs_rendering());
+        work + waiting.min_by_key(|exchange| exchange.unrendered_bytes).map_or(0, |exchange| exchange.render(budget))
     }
 
     fn polling_work(&self) -> Work {
@@ -367,7 +371,7 @@ impl Protocol for Http2Connection {
     }
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
-        if self.filter.broadcasts > BROADCASTS_MAX {
+        if self.filter.expensive_frames > EXPENSIVE_FRAMES_MAX {
             return Err("it sends a flood of SETTINGS or GOAWAY frames".to_owned());
         }
         let context = &mut Context::from_waker(Waker::noop());
@@ -403,7 +407,7 @@ impl Protocol for Http2Connection {
 
 /// Passes as much of `part` to `h2` as flow control allows, and leaves the rest in `part`. Returns the number of bytes
 /// passed.
-fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes, sent_of_part: &mut usize) -> usize {
+fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes, part_bytes_sent: &mut usize) -> usize {
     let initial_length = part.len();
     while !part.is_empty() {
         reply.reserve_capacity(part.len());
@@ -414,6 +418,6 @@ fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes, sent_of_part: &mut
         }
     }
     let sent = initial_length - part.len();
-    *sent_of_part = if part.is_empty() { 0 } else { *sent_of_part + sent };
+    *part_bytes_sent = if part.is_empty() { 0 } else { *part_bytes_sent + sent };
     sent
 }

@@ -17,7 +17,7 @@ use http::{
 };
 use std::task::{Context, Poll};
 
-/// Up to this many bytes of an oversized body are read and discarded before the request is refused. Responding before
+/// Up to this many bytes of an oversized body are read and discarded before the request is rejected. Responding before
 /// the body is complete would reset the stream, and curl would then report the reset instead of the response.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
@@ -34,11 +34,11 @@ pub(super) struct Stream {
     body_max: usize,
     /// Whether the method is HEAD, in which case the response has no body.
     is_head_request: bool,
-    /// Whether the driver (the server around the gateway) answers the request. Such a request starts no RPC call.
+    /// Whether the driver (the server around the gateway) responds to the request. Such a request starts no call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
-    /// The bytes that were sent of the first unsent part. Its rest keeps them allocated.
-    sent_of_part: usize,
+    /// The number of bytes already sent from the first unsent part. They stay allocated until the whole part is sent.
+    part_bytes_sent: usize,
     responder: SendResponse<Bytes>,
     /// `None` until the head of the response is sent.
     reply: Option<SendStream<Bytes>>,
@@ -65,7 +65,7 @@ impl Stream {
             body_max,
             is_for_driver: false,
             exchange: Exchange::default(),
-            sent_of_part: 0,
+            part_bytes_sent: 0,
             responder,
             reply: None,
             is_finished: false,
@@ -161,7 +161,7 @@ impl Stream {
         }
         let Some(reply) = &mut self.reply else { return sent };
         while let Some((part, message_length)) = self.exchange.parts.front_mut() {
-            let length = send_part(reply, part, &mut self.sent_of_part);
+            let length = send_part(reply, part, &mut self.part_bytes_sent);
             if length > 0 {
                 *sent.get_or_insert(0) += length;
             }
@@ -187,6 +187,6 @@ impl Stream {
     pub fn buffered_bytes(&self) -> usize {
         self.request.as_ref().map_or(0, |_| self.head_bytes + self.partial_body.buffered_bytes())
             + self.exchange.buffered_bytes()
-            + self.sent_of_part
+            + self.part_bytes_sent
     }
 }

@@ -12,9 +12,9 @@ use crate::authority::{FRAME_HEADER_LENGTH, RST_STREAM};
 /// for each connection. A client that sends more than 1024 frames on forgotten streams loses its connection.
 pub(super) const RESET_STREAMS_MAX: usize = 2048;
 const RESET_STREAM_BYTES: usize = 512;
-/// The part of a stream's memory that remains allocated after its end.
+/// The part of a stream's memory that remains allocated after the stream is closed.
 const CLOSED_STREAM_BYTES: usize = 1 << 10;
-/// About as much as the table of headers can keep alive. It cannot keep more than was received.
+/// An estimate of the most memory that the HPACK table can keep alive. It also cannot keep more than was received.
 const RECEIVE_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
@@ -23,21 +23,21 @@ pub(super) struct RetainedMemory {
     /// The highest number of streams at the same time.
     peak_streams: usize,
     sent_resets: usize,
-    /// The part of a frame's header that the output has had so far.
+    /// The header of the current output frame, of which `header_length` bytes have been seen so far.
     header: [u8; FRAME_HEADER_LENGTH],
     header_length: usize,
-    /// The bytes of output before the next frame begins.
+    /// The number of output bytes that remain before the next frame begins.
     payload_bytes_left: usize,
 }
 
 impl RetainedMemory {
-    /// `streams` includes those that the input may open.
+    /// Records `bytes` of input. `streams` is the number of streams, including those that this input may open.
     pub fn record_input(&mut self, bytes: usize, streams: usize) {
         self.received_bytes = self.received_bytes.saturating_add(bytes);
         self.peak_streams = self.peak_streams.max(streams);
     }
 
-    /// Counts the resets in the output. There is no other way to learn of those that `h2` decides on by itself.
+    /// Counts the `RST_STREAM` frames in the output. This is the only way to find the resets that `h2` sends by itself.
     pub fn record_output(&mut self, mut output: &[u8]) {
         while self.sent_resets < RESET_STREAMS_MAX {
             let skipped = self.payload_bytes_left.min(output.len());

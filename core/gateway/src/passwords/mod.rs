@@ -10,7 +10,7 @@
 //! The queues are separate so that a login with a cached password does not wait while the guesses of others are hashed.
 //!
 //! Two kinds of login skip both queues. A cached password is accepted at once, unless its address is currently guessing
-//! passwords of the same user. And a wrong password that its address repeats is rejected at once, so that programs with
+//! passwords of the same user. And a wrong password that its address repeats is rejected at once, so that clients with
 //! an old password do not delay those with the new one.
 
 use crate::{
@@ -39,15 +39,16 @@ const RUNNING_MAX: usize = 2;
 /// Maximum number of waiting jobs, for all addresses together.
 const WAITING_MAX: usize = 4096;
 /// Limit on the waiting jobs of one client address.
-const WAITING_OF_ADDRESS_MAX: usize = 512;
-/// Maximum number of addresses with a queue of their own, because each login visits all queues. The others share one.
+const WAITING_PER_ADDRESS_MAX: usize = 512;
+/// Maximum number of addresses with a queue of their own. It is limited because each login visits all queues. All
+/// further addresses share one queue.
 const QUEUES_MAX: usize = 1024;
 /// Capacity of the cache of verified passwords.
 const VERIFIED_MAX: usize = 4096;
 /// Capacity of the cache of wrong passwords.
 const WRONG_MAX: usize = 4096;
-/// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per turn), so the
-/// next user name gets its turn after each job.
+/// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per round), so the
+/// queue moves on to the next user name after each job.
 const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Nanos = Nanos::secs(7);
 /// The time between two guesses of one address. Users who share the address with someone who guesses more slowly than
@@ -85,7 +86,8 @@ type Fingerprint = [u8; 32];
 type Address = Option<IpAddr>;
 
 impl PasswordJob {
-    /// Identifies a verification in the caches. A new password of the user has another hash, so no old entry matches.
+    /// Identifies a verification in the caches. The fingerprint covers the stored hash, so no old entry matches after
+    /// the user's password has changed.
     pub(crate) fn fingerprint(&self, user: Tenant) -> Option<Fingerprint> {
         let Self::Verify { password, hash } = self else { return None };
         let digest = Sha256::new_with_prefix(Sha256::digest(hash.as_deref().unwrap_or_default()));
@@ -160,8 +162,8 @@ pub(crate) struct Passwords {
     verified: BTreeSet<Fingerprint>,
     /// Enforces [`LOOKUP_INTERVAL`] for each user.
     lookups: TokenBuckets,
-    /// Wrong passwords, each with its number of failed logins. An entry is for one address, so that no other address
-    /// can find a user's old password by the speed of the refusal.
+    /// Wrong passwords, each with its number of failed logins. An entry applies to only one address, so that no other
+    /// address can discover a user's old password from a fast rejection.
     wrong: BTreeMap<(Address, Fingerprint), u64>,
     /// The keys of `wrong`, oldest first.
     wrong_order: VecDeque<(Address, Fingerprint)>,
@@ -189,7 +191,7 @@ impl Passwords {
             queue.guessed_users.insert(user);
         }
         // An address with an empty queue may always add a job, so that a few addresses cannot lock out all others.
-        let fits = total < WAITING_MAX && has_capacity(queue.count_of(user), queue.len(), WAITING_OF_ADDRESS_MAX);
+        let fits = total < WAITING_MAX && has_capacity(queue.count_of(user), queue.len(), WAITING_PER_ADDRESS_MAX);
         if !fits && queue.len() > 0 {
             return self.done.push_back((request, Err(OVERLOADED)));
         }
@@ -200,6 +202,7 @@ impl Passwords {
         self.advance(now);
     }
 
+    /// The key of the queue for `address`. It is `None`, the shared queue, if there are too many queues for a new one.
     fn queue_of(&self, address: Address) -> Address {
         address.filter(|_| self.queues.len() < QUEUES_MAX || self.queues.contains_key(&address))
     }
@@ -259,7 +262,7 @@ impl Passwords {
         *count
     }
 
-    /// Moves the queues on as far as the rate limit allows, and starts the next jobs.
+    /// Advances the queues as far as the rate limit allows, and starts the next jobs.
     pub fn advance(&mut self, now: Time) {
         self.admit_logins(now);
         for queue in self.queues.values_mut() {

@@ -1,4 +1,4 @@
-//! The rate limit, the queues and the caches of passwords, in simulated time.
+//! Tests of the rate limit, the queues and the caches of passwords, in simulated time.
 
 use super::*;
 
@@ -143,8 +143,8 @@ fn a_first_login_waits_for_only_one_guess_when_its_address_has_queued_many_for_a
 
 #[test]
 fn a_verified_password_waits_only_after_a_guess_for_its_user() {
-    // `others` is the number of other users with a queued guess. With 1000 of them the queue is full, so the guess
-    // for `root` is refused at once.
+    // `others` is the number of other users with a queued guess. With 1000 of them the queue is full, so the guess for
+    // `root` is rejected at once.
     for others in [0, 10, 1000] {
         let passwords = &mut Passwords::default();
         submit(passwords, 0, 1, "right");
@@ -163,8 +163,8 @@ fn a_verified_password_waits_only_after_a_guess_for_its_user() {
 fn a_repeated_wrong_password_is_hashed_once_for_each_address_and_stored_hash() {
     let passwords = &mut Passwords::default();
     (0..40).for_each(|id| submit(passwords, id, 1, "old"));
-    let (jobs, refused) = run(passwords, Time::ZERO);
-    assert_eq!((jobs, refused.len()), (1, 40));
+    let (jobs, rejected) = run(passwords, Time::ZERO);
+    assert_eq!((jobs, rejected.len()), (1, 40));
     (40..).zip(["right", "old"]).for_each(|(id, password)| submit(passwords, id, 1, password));
     assert_eq!(run(passwords, Time::ZERO), (0, vec![41]));
     submit(passwords, 42, 2, "old");
@@ -197,17 +197,17 @@ fn a_flood_of_guesses_delays_only_its_own_address() {
     submit(passwords, 0, 1, "wrong");
     submit(passwords, 1, 1, "right");
     (2..10_000).for_each(|id| submit(passwords, id, 1, &id.to_string()));
-    assert_eq!(passwords.done.drain(..).count(), 10_000 - 1 - WAITING_OF_ADDRESS_MAX);
+    assert_eq!(passwords.done.drain(..).count(), 10_000 - 1 - WAITING_PER_ADDRESS_MAX);
     (20_000..20_003).for_each(|id| submit(passwords, id, 2, "right"));
     assert_eq!(run(passwords, Time::ZERO), (2, vec![0, 20_000, 20_001, 20_002]));
     assert_eq!(passwords.deadline, Some(Time::ZERO + GUESS_INTERVAL));
     assert_eq!(run(passwords, Time::ZERO + GUESS_INTERVAL), (1, vec![1, 2]));
     let (jobs, ended) = run(passwords, Time::ZERO + WAIT_TIMEOUT);
-    assert_eq!((jobs, ended.len(), passwords.deadline), (0, WAITING_OF_ADDRESS_MAX - 2, None));
+    assert_eq!((jobs, ended.len(), passwords.deadline), (0, WAITING_PER_ADDRESS_MAX - 2, None));
 }
 
 #[test]
-fn once_many_jobs_wait_each_address_gets_one_place() {
+fn when_the_queues_are_full_each_address_may_still_add_one_job() {
     let passwords = &mut Passwords::default();
     (0..=WAITING_MAX as u64).for_each(|id| submit(passwords, id, (id % 16) as u8, &id.to_string()));
     assert!(passwords.done.is_empty(), "two jobs run, and the others wait");

@@ -38,7 +38,7 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
             let was_active = call.with_member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
-            // The answer to a deactivation lists only alarms that were actually cleared.
+            // The response to a deactivation lists only alarms that were actually cleared.
             Vec::from_iter((is_active || was_active).then_some(alarm))
         }
     };

@@ -1,4 +1,4 @@
-//! The service `Auth`.
+//! etcd's `Auth` service, which handles logins and manages users and roles.
 
 use crate::{
     calls::{Call, auth_reply},
@@ -23,8 +23,8 @@ async fn names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<Response
     Ok((header, names))
 }
 
-/// Disables authentication. If no user or role has ever existed, this member answers from its own state without asking
-/// the leader, as it does for [`status`].
+/// Disables authentication. If no user or role has ever existed, this member responds from its own state without
+/// contacting the leader, as it does for [`status`].
 pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Error> {
     let has_users = call.auth_status().revision > 0;
     let header = if has_users { execute(call, AuthRequest::Disable).await?.0 } else { call.local_header() };
@@ -60,13 +60,13 @@ async fn hash(call: &Call, password: String, hashed: &str) -> Result<Option<Stri
     }
 }
 
-pub async fn add_user(call: &Call, add: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse, Error> {
-    if add.name.is_empty() {
+pub async fn add_user(call: &Call, add_request: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse, Error> {
+    if add_request.name.is_empty() {
         return Err(error::NO_USER);
     }
-    let has_password = add.options.is_none_or(|options| !options.no_password);
-    let hash = if has_password { hash(call, add.password, &add.hashed_password).await? } else { None };
-    let request = AuthRequest::AddUser { name: &add.name, password: hash.as_deref() };
+    let has_password = add_request.options.is_none_or(|options| !options.no_password);
+    let hash = if has_password { hash(call, add_request.password, &add_request.hashed_password).await? } else { None };
+    let request = AuthRequest::AddUser { name: &add_request.name, password: hash.as_deref() };
     Ok(pb::AuthUserAddResponse { header: execute(call, request).await?.0 })
 }
 
@@ -79,8 +79,8 @@ pub async fn change_password(
     Ok(pb::AuthUserChangePasswordResponse { header: execute(call, request).await?.0 })
 }
 
-pub async fn user(call: &Call, get: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Error> {
-    let (header, roles) = names(call, AuthRequest::ShowUser { name: &get.name }).await?;
+pub async fn user(call: &Call, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Error> {
+    let (header, roles) = names(call, AuthRequest::ShowUser { name: &request.name }).await?;
     Ok(pb::AuthUserGetResponse { header, roles })
 }
 
@@ -92,15 +92,15 @@ pub async fn roles(call: &Call, _: pb::AuthRoleListRequest) -> Result<pb::AuthRo
     names(call, AuthRequest::Roles).await.map(|(header, roles)| pb::AuthRoleListResponse { header, roles })
 }
 
-pub async fn add_role(call: &Call, add: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse, Error> {
-    if add.name.is_empty() {
+pub async fn add_role(call: &Call, request: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse, Error> {
+    if request.name.is_empty() {
         return Err(error::EMPTY_ROLE);
     }
-    Ok(pb::AuthRoleAddResponse { header: execute(call, AuthRequest::AddRole { name: &add.name }).await?.0 })
+    Ok(pb::AuthRoleAddResponse { header: execute(call, AuthRequest::AddRole { name: &request.name }).await?.0 })
 }
 
-pub async fn role(call: &Call, get: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Error> {
-    let (header, reply) = execute(call, AuthRequest::ShowRole { name: &get.role }).await?;
+pub async fn role(call: &Call, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Error> {
+    let (header, reply) = execute(call, AuthRequest::ShowRole { name: &request.role }).await?;
     let AuthReply::Permissions(permissions) = reply else { return Err(error::UNEXPECTED_REPLY) };
     Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(Into::into).collect() })
 }

@@ -16,36 +16,39 @@ use iosdb_core::{
 };
 use std::collections::BTreeMap;
 
-/// How long a refused change is retried. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
-/// refusal arrives before the client gives up.
+/// How long a rejected change is retried. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
+/// rejection arrives before the client gives up.
 const CHANGE_TIMEOUT: Nanos = Nanos::secs(3);
 const POLL_INTERVAL: Nanos = Nanos::millis(20);
 /// Until a change takes effect, it is proposed again at this interval.
 const PROPOSAL_INTERVAL: Nanos = Nanos::millis(250);
 
-pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
-    let revision = match list.linearizable {
+pub async fn members(call: &Call, request: MemberListRequest) -> Result<MemberListResponse, Error> {
+    let revision = match request.linearizable {
         true => call.current_revision().await?,
         false => call.with_member(|member| member.status.revision),
     };
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &membership(call).await?) })
 }
 
-pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
-    let addresses = peer_addresses(add.peer_ur_ls)?;
-    let id_in = |membership: &Membership| {
-        listed(membership).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0)
+pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
+    let addresses = peer_addresses(request.peer_ur_ls)?;
+    let find_id = |membership: &Membership| {
+        listed_members(membership)
+            .into_iter()
+            .find(|(_, member_addresses)| member_addresses.shares_peer_with(&addresses))
+            .map(|entry| entry.0)
     };
     let edit = |membership: &Membership| {
-        check_not_for_clients(membership, &addresses)?;
-        let id = match id_in(membership) {
+        check_not_a_client_address(membership, &addresses)?;
+        let id = match find_id(membership) {
             Some(id) if is_in_configuration(membership, id) => return Err(error::PEER_URL_EXISTS),
-            Some(id) if !add.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
+            Some(id) if !request.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
             id => id.or(membership.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
         let reservation = Reservation {
             addresses: addresses.clone(),
-            promotes: !add.is_learner,
+            promotes: !request.is_learner,
             role: iosdb_core::ConfiguredRole::Voter,
         };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
@@ -53,14 +56,14 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
     current_membership(call).await?;
     let membership = change(call, edit).await?;
     let members = member_list(call, &membership);
-    let id = id_in(&membership).map(member_id);
+    let id = find_id(&membership).map(member_id);
     let member = members.iter().find(|member| Some(member.id) == id).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
 
-pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
+pub async fn promote(call: &Call, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
     let before = current_membership(call).await?;
-    let id = node_id(&before, promote.id)?;
+    let id = node_id(&before, request.id)?;
     if !is_learner(&before, id) {
         return Err(error::NOT_LEARNER);
     }
@@ -69,39 +72,44 @@ pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<Membe
             Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &membership) })
         }
         Err(error) if error.code == Code::FailedPrecondition => {
-            // Tools wait for a learner by repeating the call while it fails with etcd's text.
+            // Tools wait for a learner to catch up by repeating the call for as long as it fails with etcd's error
+            // text. So return that error if the learner lags.
             let after = membership(call).await?;
-            let lags = after.learners.get(&id).is_some_and(|disk| disk.commit_index < Some(before.commit_index));
-            Err(if lags { error::LEARNER_NOT_READY } else { error })
+            let is_lagging =
+                after.learners.get(&id).is_some_and(|entry| entry.commit_index < Some(before.commit_index));
+            Err(if is_lagging { error::LEARNER_NOT_READY } else { error })
         }
         Err(error) => Err(error),
     }
 }
 
-pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
-    let id = configured_id(&current_membership(call).await?, remove.id)?;
+pub async fn remove(call: &Call, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
+    let id = configured_id(&current_membership(call).await?, request.id)?;
     let membership = change(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
     Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
-pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
-    let addresses = peer_addresses(update.peer_ur_ls)?;
+pub async fn update(call: &Call, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
+    let addresses = peer_addresses(request.peer_ur_ls)?;
     let edit = |membership: &Membership| {
-        if addresses.is_https() && call.peer_scheme() != "https" && listed(membership).len() > 1 {
+        if addresses.is_https() && call.peer_scheme() != "https" && listed_members(membership).len() > 1 {
             return Err(change_rejected(
                 "the members would still connect without TLS; give all of them certificates first",
             ));
         }
-        let id = configured_id(membership, update.id)?;
+        let id = configured_id(membership, request.id)?;
         let addresses = addresses.clone();
-        check_not_for_clients(membership, &addresses)?;
-        if listed(membership).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {
+        check_not_a_client_address(membership, &addresses)?;
+        if listed_members(membership)
+            .iter()
+            .any(|(other_id, other_addresses)| *other_id != id && other_addresses.shares_peer_with(&addresses))
+        {
             return Err(error::PEER_URL_EXISTS);
         }
         Ok(match membership.reservations.get(&id) {
-            Some(old) => {
-                let addresses = Addresses { zone: old.addresses.zone.clone(), ..addresses };
-                Edit { reserve: [(id, Reservation { addresses, ..*old })].into(), ..Edit::default() }
+            Some(reservation) => {
+                let addresses = Addresses { zone: reservation.addresses.zone.clone(), ..addresses };
+                Edit { reserve: [(id, Reservation { addresses, ..*reservation })].into(), ..Edit::default() }
             }
             None if peer_urls(call, &membership.voters[&id].addresses) == addresses.peer_urls => Edit::default(),
             None => Edit { moves: [(id, addresses)].into(), ..Edit::default() },
@@ -112,7 +120,8 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
     Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
-/// Waits until the membership has all earlier changes, which the client may have made at another member.
+/// The membership after a linearizable read. It includes all earlier changes, also those that the client has made at
+/// another member.
 async fn current_membership(call: &Call) -> Result<Membership, Error> {
     if call.with_member(MemberStatus::is_learner) {
         return Err(error::NOT_SUPPORTED_FOR_LEARNER);
@@ -131,8 +140,8 @@ async fn membership(call: &Call) -> Result<Membership, Error> {
 }
 
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
-/// membership. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
-/// is still catching up, or a leadership transfer.
+/// membership. A rejected change is retried until the timeout, because the cause might be transient, such as a learner
+/// that is still catching up, or a leadership transfer.
 async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) -> Result<Membership, Error> {
     let deadline = call.now() + CHANGE_TIMEOUT;
     loop {
@@ -185,40 +194,42 @@ async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) 
             ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Rejection::Deposed { leader: None }.into()),
         }
         if membership.in_force.epoch < change.epoch && call.now() >= proposed_at + PROPOSAL_INTERVAL {
-            // Even if this proposal is refused, an earlier one may take effect. Only the membership shows the outcome.
+            // Even if this proposal is rejected, an earlier one may take effect. Only the membership shows the outcome.
             _ = propose(call, change, force).await;
             proposed_at = call.now();
         }
     }
 }
 
-fn change_rejected(why: impl ToString) -> Error {
-    Error::with_text(Code::FailedPrecondition, why.to_string())
+fn change_rejected(reason: impl ToString) -> Error {
+    Error::with_text(Code::FailedPrecondition, reason.to_string())
 }
 
-/// The voters, reservations and learners. A learner with a voter's id replaces that voter's lost disk, and is left out.
-fn listed(membership: &Membership) -> BTreeMap<NodeId, Addresses> {
-    let disks = membership.learners.iter().chain(&membership.voters);
-    let mut all: BTreeMap<_, _> = disks.map(|(id, disk)| (*id, disk.addresses.clone())).collect();
+/// The addresses of all voters, reservations and learners. A learner that has a voter's id is replacing that voter's
+/// lost data directory, and is left out.
+fn listed_members(membership: &Membership) -> BTreeMap<NodeId, Addresses> {
+    let entries = membership.learners.iter().chain(&membership.voters);
+    let mut members: BTreeMap<_, _> = entries.map(|(id, entry)| (*id, entry.addresses.clone())).collect();
     for (id, reservation) in &membership.reservations {
-        let addresses = all.entry(*id).or_default();
+        let addresses = members.entry(*id).or_default();
         *addresses = reservation.addresses.or(addresses);
     }
-    all
+    members
 }
 
 fn is_in_configuration(membership: &Membership, id: NodeId) -> bool {
     membership.voters.contains_key(&id) || membership.reservations.contains_key(&id)
 }
 
-/// To clients of etcd, a learner is a member that they have to promote.
+/// Whether etcd clients see this member as a learner. For them, a learner is a member that they have to promote.
 fn is_learner(membership: &Membership, id: NodeId) -> bool {
-    !membership.voters.contains_key(&id) && membership.reservations.get(&id).is_none_or(|it| !it.promotes)
+    !membership.voters.contains_key(&id)
+        && membership.reservations.get(&id).is_none_or(|reservation| !reservation.promotes)
 }
 
 /// The member that clients of etcd know by this id.
 fn node_id(membership: &Membership, id: u64) -> Result<NodeId, Error> {
-    listed(membership).into_keys().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+    listed_members(membership).into_keys().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
 }
 
 /// Like [`node_id`], for a voter or a reservation.
@@ -243,14 +254,14 @@ fn member_list(call: &Call, membership: &Membership) -> Vec<etcdserverpb::Member
         name: addresses.name.or(has_started(id).then(|| id.to_string())).unwrap_or_default(),
         is_learner: is_learner(membership, id),
     };
-    listed(membership).into_iter().map(to_message).collect()
+    listed_members(membership).into_iter().map(to_message).collect()
 }
 
 fn peer_urls(call: &Call, addresses: &Addresses) -> Vec<String> {
     urls(&addresses.peer_urls, call.peer_scheme(), addresses.peer.as_ref())
 }
 
-/// The URLs as they were given, or else that of `address`.
+/// The URLs as they were configured. If there are none, returns a URL that is built from `scheme` and `address`.
 fn urls(given: &[String], scheme: &str, address: Option<&String>) -> Vec<String> {
     match (given, address) {
         ([], Some(address)) => vec![format!("{scheme}://{address}")],
@@ -258,7 +269,7 @@ fn urls(given: &[String], scheme: &str, address: Option<&String>) -> Vec<String>
     }
 }
 
-/// Checks the peer URLs of a member. The others connect to the first.
+/// Validates the peer URLs of a member. The first URL gives the address to which the other members connect.
 fn peer_addresses(peer_urls: Vec<String>) -> Result<Addresses, Error> {
     let mut addresses = Addresses { peer_urls, ..Addresses::default() };
     if addresses.peer_urls.is_empty() || !addresses.are_valid() {
@@ -274,20 +285,22 @@ fn peer_address(url: &str) -> Result<String, Error> {
     let address = url.strip_prefix("http://").or(url.strip_prefix("https://")).map(|rest| rest.trim_end_matches('/'));
     let has_port = |address: &&str| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let address = address.filter(has_port).ok_or(error::BAD_MEMBER_URLS)?;
-    check_address(address).map_err(|why| Error::with_text(Code::InvalidArgument, why))?;
+    check_address(address).map_err(|reason| Error::with_text(Code::InvalidArgument, reason))?;
     if is_wildcard(address) {
         return Err(invalid_peer_address(address, "a member can listen on it, but nobody can connect to it"));
     }
     Ok(address.to_owned())
 }
 
-fn invalid_peer_address(address: &str, why: &str) -> Error {
-    Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
+fn invalid_peer_address(address: &str, reason: &str) -> Error {
+    Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {reason}"))
 }
 
-fn check_not_for_clients(membership: &Membership, new: &Addresses) -> Result<(), Error> {
-    let for_clients = membership.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
-    match for_clients.flatten().find(|address| new.peer.as_ref() == Some(address)) {
+/// Fails if the new peer address is already the client address of a voter.
+fn check_not_a_client_address(membership: &Membership, new_addresses: &Addresses) -> Result<(), Error> {
+    let client_addresses =
+        membership.voters.values().flat_map(|entry| [&entry.addresses.client, &entry.addresses.etcd]);
+    match client_addresses.flatten().find(|address| new_addresses.peer.as_ref() == Some(address)) {
         Some(address) => Err(invalid_peer_address(address, "a member serves clients there")),
         None => Ok(()),
     }

@@ -40,7 +40,7 @@ pub struct HealthListResponse {
 
 async fn status(call: &Call, service: &str) -> HealthCheckResponse {
     let status = match service {
-        "" if !call.is_ready().await => NOT_SERVING,
+        "" if !call.check_readiness().await => NOT_SERVING,
         "" | LIVENESS => SERVING,
         _ => SERVICE_UNKNOWN,
     };

@@ -37,7 +37,7 @@ pub async fn list(call: &Call, arguments: HistoryRequest) -> Result<HistoryRespo
     call.charge_reply(reply.len())?;
     let OperationResult::Changes(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(HistoryResponse {
-        changes: page.changes.items().map(|it| change(&reply, &it)).collect(),
+        changes: page.changes.items().map(|event| change(&reply, &event)).collect(),
         more: page.cursor.is_some(),
         cursor: page.cursor.unwrap_or(0),
         oldest_revision: page.oldest.0,

@@ -82,7 +82,7 @@ pub async fn leases(call: &Call, query: LeasesRequest) -> Result<LeasesResponse,
     let read = request(Operation::DescribeLeases(LeaseQuery { locks: None, from }));
     let (_, reply) = call.execute(Access::Read.into(), read).await?;
     let OperationResult::LeasePage(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-    let milliseconds = |span: Nanos| (span.0 / Nanos::millis(1).0).cast_signed();
+    let milliseconds = |duration: Nanos| (duration.0 / Nanos::millis(1).0).cast_signed();
     let summary = |row: LeaseRow<'_>| LeaseSummary {
         id: row.lease.0.cast_signed(),
         ttl_ms: milliseconds(row.ttl),

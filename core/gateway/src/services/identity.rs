@@ -1,5 +1,5 @@
 //! The service `Identity`. A browser does not tell a page which client certificate the browser has sent, so the web
-//! console asks this service for its user.
+//! console calls this service to find out who its user is.
 
 use crate::{
     calls::Call,

@@ -55,19 +55,19 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     let snapshot = Snapshot::at(revision);
     let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
     let mut pages = Pages::open(call, request, snapshot, Some(partial)).await?;
-    // Only a later page with pairs shows that a page is not the last one.
-    let mut last = Vec::new();
+    // Hold each page back until a later page with pairs is read, because only that shows that it is not the last one.
+    let mut last_page = Vec::new();
     while let Some(page) = pages.next(call).await? {
         if page.is_empty() {
             continue;
         }
-        let kvs = std::mem::replace(&mut last, page);
+        let kvs = std::mem::replace(&mut last_page, page);
         if !kvs.is_empty() {
             reply(RangeResponse { kvs, ..Default::default() });
             call.wait_for_capacity().await;
         }
     }
-    reply(RangeResponse { header, kvs: last, ..pages.totals(call).await? });
+    reply(RangeResponse { header, kvs: last_page, ..pages.totals(call).await? });
     Ok(())
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn begin_read<T>(
     let mut permit = None;
     loop {
         let (revision, partial) = ReadStrategy::with_fallback(&read).await?;
-        if !is_long(&partial) || permit.get_or_insert_with(|| LongReply::request(call)).is_granted() {
+        if !is_long(&partial) || permit.get_or_insert_with(|| LongReply::request(call)).try_acquire() {
             return Ok((revision, partial, permit));
         }
         drop(partial);
@@ -191,7 +191,7 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Err
     };
     match result {
         Ok((revision, partial, _permit)) => partial.reply(call, revision).await,
-        // The refused transaction has changed nothing, so it is safe to retry as a large write.
+        // The rejected transaction has changed nothing, so it is safe to retry as a large write.
         Err(error) if error.kind == error::Kind::RequestTooLarge => {
             Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await
         }

@@ -1,9 +1,9 @@
 //! Writes that touch many keys, or whose results do not fit into one reply of the store.
 //!
-//! Every member builds the reply to a write, and keeps it for retries, so the store refuses a write with a long reply.
+//! Every member builds the reply to a write, and keeps it for retries, so the store rejects a write with a long reply.
 //! The gateway then removes the reads (ranges and `prev_kv`) from the write, and executes the rest as a large request.
 //! Such a request is exempt from the store's limits on how many keys it touches (`Operation::AllowLarge`). Afterwards
-//! the gateway answers the reads from the store's history. The write is still atomic, and each read sees the state that
+//! the gateway serves the reads from the store's history. The write is still atomic, and each read sees the state that
 //! it would have seen inside the transaction.
 //!
 //! A read-only transaction with conditions on very many keys also goes through the log as a large request. The
@@ -75,13 +75,14 @@ async fn execute(
     Ok((revision, partial, permit))
 }
 
-/// etcd has no limit on the work of a write, so its text alone would mislead.
+/// Adds a hint to the error for a write that touches too many keys. etcd has no such limit, so etcd's error text alone
+/// would be misleading.
 fn with_hint(error: Error) -> Error {
     if error.limit != Some(Limit::RequestKeys) {
         return error;
     }
-    let advice = "it touches too many keys or bytes; split it, or spread its keys over more leases";
-    Error { text: format!("{}: {advice}", error.text).into(), ..error }
+    let hint = "it touches too many keys or bytes; split it, or spread its keys over more leases";
+    Error { text: format!("{}: {hint}", error.text).into(), ..error }
 }
 
 fn remove_reads(transaction: &mut TxnRequest) {

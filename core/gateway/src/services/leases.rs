@@ -31,7 +31,7 @@ use std::{
 /// The longest time to live that etcd grants, in seconds. Ios accepts requests up to the same limit, but shortens the
 /// granted TTL to at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
-/// How long a keep-alive waits for the refresh before it on the same stream.
+/// How long a keep-alive waits for the previous refresh of its stream, before it is sent concurrently.
 const REFRESH_OVERLAP_DELAY: Nanos = Nanos::millis(250);
 /// The most refreshes that one stream has in flight.
 const REFRESHES_IN_FLIGHT_MAX: usize = 16;
@@ -42,8 +42,8 @@ fn lease(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
 }
 
-fn seconds(span: Nanos) -> i64 {
-    (span.0 / Nanos::secs(1).0).cast_signed()
+fn seconds(duration: Nanos) -> i64 {
+    (duration.0 / Nanos::secs(1).0).cast_signed()
 }
 
 pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
@@ -77,11 +77,11 @@ struct Refresh<'c> {
 }
 
 impl<'c> Refresh<'c> {
-    /// `patience` is how long the refresh may take while the member is unavailable.
-    fn new(call: &'c Call, ids: Vec<i64>, patience: Nanos) -> Self {
+    /// Starts to refresh the leases `ids`. `timeout` is how long the refresh may take while the member is unavailable.
+    fn new(call: &'c Call, ids: Vec<i64>, timeout: Nanos) -> Self {
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
-        let execution = call.give_up_if_unavailable(patience, call.execute_urgently(ExecutionMode::Write, payload));
+        let execution = call.give_up_if_unavailable(timeout, call.execute_urgently(ExecutionMode::Write, payload));
         Self { ids, execution: Box::pin(execution), result: None }
     }
 
@@ -143,21 +143,22 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     }
 }
 
-/// As in etcd, an unknown lease has a TTL of -1.
+/// Serves `LeaseTimeToLive`. As in etcd, an unknown lease has a TTL of -1.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<(), Error> {
     let (revision, (response, rest), _permit) =
-        begin_read(call, async |_| show(call, &query).await, |(_, rest)| rest.is_some()).await?;
+        begin_read(call, async |_| read_lease(call, &query).await, |(_, rest)| rest.is_some()).await?;
     let mut message = LongMessage::new(&response);
     drop(response);
     if let Some(rest) = rest {
         let pages = Pages::open(call, rest, Snapshot::at(revision), None).await?;
+        // 5 is the field number of `LeaseTimeToLiveResponse.keys`.
         message.add_range(call, pages, Items::KeysOf { tag: 5, lease: lease(query.id) }).await?;
     }
     message.send(call).await
 }
 
 /// Returns the response with the first page of keys, and the range that has the other keys.
-async fn show(
+async fn read_lease(
     call: &Call,
     &LeaseTimeToLiveRequest { id, keys }: &LeaseTimeToLiveRequest,
 ) -> Result<(Revision, (LeaseTimeToLiveResponse, Option<RangeRequest>)), Error> {

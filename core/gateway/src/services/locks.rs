@@ -27,7 +27,7 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
 /// contender's key.
 ///
 /// Once the contender's key might have been created, a request that times out or finds no leader is retried. So the
-/// caller keeps its place through an outage.
+/// caller keeps its position in the queue through an outage.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);
     loop {
@@ -59,21 +59,23 @@ pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse
 
 /// Executes the `deletion` of a holder's key, and returns the current revision.
 ///
-/// An attempt may be delayed until its caller has given up and has won the key again, which writes it. So an attempt
-/// spares a key that is newer than what this member knows. That may also be the caller's key, if the member lags. So a
-/// call that still waits makes another attempt. After an outage it first pauses for about as long again, because its
-/// cancellation may be waiting for TCP's backoff.
+/// An attempt may be delayed for so long that its caller has given up and has acquired the lock again, which rewrites
+/// the key. The delayed attempt must not delete that key. So each attempt deletes the key only if it was not modified
+/// after the latest revision that this member knows. If this member lags, the condition can also fail for the key that
+/// the caller wants to release. So a call that is still waiting makes another attempt with a newer revision. After an
+/// outage, it first pauses for about as long as the outage lasted, because the client may have cancelled the call, and
+/// the cancellation may still be delayed by TCP's retransmission backoff.
 pub(super) async fn release(call: &Call, key: &[u8], deletion: Operation<'_>) -> Result<Revision, Error> {
-    let (mut known, timeout) = call.with_member(|member| (member.status.revision, member.status.timeout));
+    let (mut known_revision, timeout) = call.with_member(|member| (member.status.revision, member.status.timeout));
     let late_at = call.now() + timeout;
     let deadline = call.request_deadline();
     loop {
-        let is_known =
-            Compare { keys: Keys::One(key), relation: Relation::Less, target: Target::Modified(known.next()) };
-        match write_if(call, is_known, deletion).await? {
+        let is_not_newer =
+            Compare { keys: Keys::One(key), relation: Relation::Less, target: Target::Modified(known_revision.next()) };
+        match write_if(call, is_not_newer, deletion).await? {
             (revision, true) => return Ok(revision),
             _ if call.now() >= deadline => return Err(error::TIMED_OUT),
-            (revision, false) => known = revision,
+            (revision, false) => known_revision = revision,
         }
         call.sleep(call.now().since(late_at)).await;
     }

@@ -123,10 +123,10 @@ impl LongMessage {
             }
             call.wait_for_capacity().await;
         };
-        // Coalesce short pieces into one send.
+        // Coalesce short chunks into one send.
         let mut unsent = Vec::new();
-        for piece in self.chunks {
-            match piece {
+        for chunk in self.chunks {
+            match chunk {
                 Chunk::Encoded(bytes) => unsent.extend(bytes),
                 Chunk::Unread { mut pages, items, length } => {
                     send(std::mem::take(&mut unsent)).await;

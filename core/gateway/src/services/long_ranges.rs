@@ -114,7 +114,7 @@ impl Pages {
             Source::Sorted { pairs, position, needs_values } => {
                 let page = match first_page(&pairs[*position..]) {
                     [] => return Ok(None),
-                    page if *needs_values => read_values(call, page, snapshot.of(request)).await?,
+                    page if *needs_values => read_values(call, page, snapshot.for_request(request)).await?,
                     page => page.to_vec(),
                 };
                 *position += page.len();
@@ -132,6 +132,7 @@ impl Pages {
     /// Builds the range response from all pages.
     pub async fn response(self, call: &Call, header: Option<ResponseHeader>) -> Result<LongMessage, Error> {
         let mut message = LongMessage::new(&RangeResponse { header, ..Default::default() });
+        // 2 is the field number of `RangeResponse.kvs`.
         let measured = message.add_range(call, self, Items::Pairs { tag: 2 }).await?;
         message.add_fields(&measured.totals(call).await?);
         Ok(message)

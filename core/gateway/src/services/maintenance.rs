@@ -26,7 +26,7 @@ use iosdb_store::{
 
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Nanos = Nanos::millis(20);
-/// Far below the 4 MiB that gRPC clients accept by default.
+/// Maximum bytes of snapshot data in one message. This is far below the 4 MiB that gRPC clients accept by default.
 const BLOB_BYTES_MAX: usize = 1 << 20;
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
@@ -124,7 +124,7 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
     Ok(HashKvResponse {
         header: call.header(current),
         hash,
-        // etcd says -1 until the first compaction. JSON would leave a 0 out.
+        // etcd reports -1 until the first compaction. A 0 would be omitted from the JSON response.
         compact_revision: if compacted == Revision(0) { -1 } else { compacted.0.cast_signed() },
         hash_revision: at.0.cast_signed(),
     })
@@ -147,8 +147,8 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
     let (layout, mut remaining_bytes, mut first_block) =
         measure(call, snapshot.meta, Writer::new(head.clone())).await?;
-    if layout.foreign_hashes > 0 {
-        let users = layout.foreign_hashes;
+    if layout.non_bcrypt_hashes > 0 {
+        let users = layout.non_bcrypt_hashes;
         tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
     }
     let header = call.header(snapshot.revision);
@@ -187,7 +187,8 @@ async fn measure(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<
     let mut length = 0;
     let mut first_block = None;
     for number in 0..meta.blocks() {
-        // The member keeps a snapshot only while a copy is under way. So the second pass begins before this one ends.
+        // The member keeps a snapshot only while a copy of it is in progress. So read the first block of the second
+        // pass before this pass ends.
         if number + 1 == meta.blocks() {
             first_block = Some(snapshot_block(call, meta, 0).await?);
             call.charge_memory(meta.bytes_of(0));

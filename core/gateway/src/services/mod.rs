@@ -23,7 +23,7 @@ mod undo;
 mod watches;
 
 use crate::{
-    calls::{Call, CallFuture, Need, translating},
+    calls::{AuthRequirement, Call, CallFuture, translation_work},
     error::{self, Error},
     messages::mvccpb::KeyValue,
 };
@@ -36,13 +36,13 @@ pub(crate) use transactions::is_valid;
 
 pub(crate) type Serve = fn(Call) -> CallFuture;
 
-const ANYONE: Need = Need::Nothing;
-const STORE: Need = Need::Store;
-const USER: Need = Need::Permission(ClusterPermission::User);
-const MONITOR: Need = Need::Permission(ClusterPermission::Monitor);
-const BACKUP: Need = Need::Permission(ClusterPermission::Backup);
-const OPERATE: Need = Need::Permission(ClusterPermission::Operate);
-const ROOT: Need = Need::Permission(ClusterPermission::Root);
+const ANYONE: AuthRequirement = AuthRequirement::Nothing;
+const STORE: AuthRequirement = AuthRequirement::Store;
+const USER: AuthRequirement = AuthRequirement::Permission(ClusterPermission::User);
+const MONITOR: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Monitor);
+const BACKUP: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Backup);
+const OPERATE: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Operate);
+const ROOT: AuthRequirement = AuthRequirement::Permission(ClusterPermission::Root);
 
 macro_rules! methods {
     ($($path:literal: $need:ident => $serve:ident($function:path),)*) => {
@@ -50,7 +50,7 @@ macro_rules! methods {
         pub const METHODS: &[&str] = &[$($path,)*];
 
         /// Returns the required authorization and the handler for the method at `path`, for both gRPC and JSON.
-        pub(crate) fn find(path: &str) -> Option<(Need, Serve)> {
+        pub(crate) fn find(path: &str) -> Option<(AuthRequirement, Serve)> {
             match path {
                 $($path => Some(($need, |call| Box::pin($serve(call, $function)))),)*
                 _ => None,
@@ -126,9 +126,9 @@ methods! {
     "/iospb.Events/Recent": MONITOR => unary(usage::events),
 }
 
-/// Whether a method needs no login. Each such method takes one short message.
+/// Whether a method needs no authentication. Each such method takes one short message.
 pub(crate) fn is_public(path: &str) -> bool {
-    find(path).is_some_and(|(need, _)| need == ANYONE)
+    find(path).is_some_and(|(requirement, _)| requirement == ANYONE)
 }
 
 /// Serves a method with one request and one reply.
@@ -157,8 +157,8 @@ async fn transaction<Q: Message + Default>(
 ) -> Result<(), Error> {
     let request = call.request().await?;
     let bytes = transactions::decoded_bytes(&request)?;
-    call.hold(bytes)?;
-    call.spend(translating(bytes)).await;
+    call.charge_request(bytes)?;
+    call.charge_work(translation_work(bytes)).await;
     serve(&call, decode(request)?).await
 }
 
@@ -189,8 +189,8 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The result of each operation in a reply of the store. A retried request gets a [`Reply::Summary`], without results, if
-/// the original reply was too long for the session to cache. Such a request is reported as timed out.
+/// The result of each operation in a reply of the store. A retried request gets a [`Reply::Summary`], without results,
+/// if the original reply was too long for the session to cache. Such a request is reported as timed out.
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),

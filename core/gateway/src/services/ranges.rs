@@ -40,7 +40,7 @@ pub(super) enum ReadStrategy {
 }
 
 impl ReadStrategy {
-    /// Calls `read` with [`ReadStrategy::Paged`], and retries with [`ReadStrategy::SortInGateway`] if the store refuses
+    /// Calls `read` with [`ReadStrategy::Paged`], and retries with [`ReadStrategy::SortInGateway`] if the store rejects
     /// the first attempt as too large.
     pub async fn with_fallback<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::Paged).await {
@@ -49,11 +49,11 @@ impl ReadStrategy {
         }
     }
 
-    /// The number of keys to ask the store for; `None` means all.
+    /// The number of keys to request from the store; `None` means all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::SortInGateway)?;
         // The store scans only a limited number of keys, so it may stop without knowing whether another key follows.
-        // Asking for one extra key shows whether there are more.
+        // Requesting one extra key shows whether there are more.
         let may_stop_early = self == Self::Paged && order(request) == Order::default();
         Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
     }
@@ -141,19 +141,19 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range
     }
 }
 
-/// As in etcd, an unknown sort order leaves the result in key order.
+/// The sort order of a request. As in etcd, an unknown sort order leaves the result in key order.
 pub(super) fn order(request: &RangeRequest) -> Order {
     if SortOrder::try_from(request.sort_order).is_err() {
         return Order::default();
     }
-    let by = match request.sort_target() {
+    let sort_by = match request.sort_target() {
         SortTarget::Key => SortBy::Key,
         SortTarget::Version => SortBy::Version,
         SortTarget::Create => SortBy::Created,
         SortTarget::Mod => SortBy::Modified,
         SortTarget::Value => SortBy::Value,
     };
-    Order { by, descending: request.sort_order() == SortOrder::Descend }
+    Order { by: sort_by, descending: request.sort_order() == SortOrder::Descend }
 }
 
 /// The point in history at which all pages of a range are read: `revision`, plus the first `changes` changes of the
@@ -171,7 +171,7 @@ impl Snapshot {
 
     /// The snapshot at which `request` is read: `self`, unless the request names a revision. A range with an explicit
     /// revision does not see its own transaction's writes.
-    pub fn of(self, request: &RangeRequest) -> Self {
+    pub fn for_request(self, request: &RangeRequest) -> Self {
         if request.revision > 0 { Self::at(Revision(request.revision.cast_unsigned())) } else { self }
     }
 
@@ -283,7 +283,7 @@ impl PartialRange {
     async fn read_page(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<bool, Error> {
         let Some(key) = self.next_read_key.take() else { return Ok(false) };
         let rest = RangeRequest { key, ..request.clone() };
-        let reply = snapshot.of(request).read(call, [range(&rest, self.strategy, self.returned)]).await?;
+        let reply = snapshot.for_request(request).read(call, [range(&rest, self.strategy, self.returned)]).await?;
         self.add_page(request, &reply, &expect_found(Some(only_result(&reply)?))?);
         Ok(true)
     }
@@ -306,8 +306,10 @@ impl PartialRange {
         snapshot: Snapshot,
     ) -> Result<(), Error> {
         while let Some(key) = self.next_count_key.take() {
-            let reply =
-                snapshot.of(request).read(call, [count_range(&RangeRequest { key, ..request.clone() })]).await?;
+            let reply = snapshot
+                .for_request(request)
+                .read(call, [count_range(&RangeRequest { key, ..request.clone() })])
+                .await?;
             self.add_count(&reply, &expect_found(Some(only_result(&reply)?))?);
         }
         Ok(())
@@ -344,16 +346,18 @@ impl PartialRange {
             page_starts.push(charged_pairs);
             let bytes = self.response.kvs[charged_pairs..].iter().map(memory_of).sum::<usize>();
             charged_pairs = self.response.kvs.len();
-            charged_bytes = charged_bytes + bytes;
+            charged_bytes += bytes;
             call.charge_reply(bytes.saturating_sub(reserved_bytes))?;
             reserved_bytes = reserved_bytes.saturating_sub(bytes);
             if !truncates_before_sort(request) {
-                // A merge sort that is spread over the pages. The library's sort finds the runs that are sorted.
+                // This is a merge sort whose work is spread over the pages: after page number n, the last 2^k pages are
+                // merged, where 2^k is the highest power of two that divides n. The standard library's sort detects the
+                // runs that are already sorted.
                 let merged_pages = 1 << page_starts.len().trailing_zeros();
                 sort(order(request), &mut self.response.kvs[page_starts[page_starts.len() - merged_pages]..]);
             }
         }
-        self.arrange(request);
+        self.sort_and_truncate(request);
         Ok(std::mem::take(&mut self.response.kvs))
     }
 
@@ -388,12 +392,12 @@ impl PartialRange {
 
     /// The complete response, in the order that the client wants.
     pub fn finish(mut self, request: &RangeRequest) -> RangeResponse {
-        self.arrange(request);
+        self.sort_and_truncate(request);
         self.response
     }
 
     /// Applies the request's sort order, `limit` and `keys_only` to the pairs.
-    fn arrange(&mut self, request: &RangeRequest) {
+    fn sort_and_truncate(&mut self, request: &RangeRequest) {
         if truncates_before_sort(request) {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
@@ -411,14 +415,14 @@ impl PartialRange {
 
 /// Sorts the pairs. Ties stay in key order, whether the sort is ascending or descending.
 fn sort(order: Order, pairs: &mut [KeyValue]) {
-    let compare = |one: &KeyValue, other: &KeyValue| match order.by {
-        SortBy::Key => one.key.cmp(&other.key),
-        SortBy::Version => one.version.cmp(&other.version),
-        SortBy::Created => one.create_revision.cmp(&other.create_revision),
-        SortBy::Modified => one.mod_revision.cmp(&other.mod_revision),
-        SortBy::Value => one.value.cmp(&other.value),
+    let compare = |left: &KeyValue, right: &KeyValue| match order.by {
+        SortBy::Key => left.key.cmp(&right.key),
+        SortBy::Version => left.version.cmp(&right.version),
+        SortBy::Created => left.create_revision.cmp(&right.create_revision),
+        SortBy::Modified => left.mod_revision.cmp(&right.mod_revision),
+        SortBy::Value => left.value.cmp(&right.value),
     };
     if order != Order::default() {
-        pairs.sort_by(|one, other| if order.descending { compare(other, one) } else { compare(one, other) });
+        pairs.sort_by(|left, right| if order.descending { compare(right, left) } else { compare(left, right) });
     }
 }

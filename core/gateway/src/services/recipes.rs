@@ -16,7 +16,7 @@ use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
 /// A watch's flow control credit in bytes. It is small, because a recipe uses each watch only until its first event.
 const CREDIT_BYTES: u32 = 1 << 10;
-/// How long to wait after a watch was refused.
+/// How long to wait after a watch was rejected.
 const RETRY_DELAY: Nanos = Nanos::millis(100);
 
 /// The revision and the store's reply, or the etcd error if the request failed.

@@ -24,8 +24,8 @@ use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Rela
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// An upper bound on the memory of a decoded transaction, without its keys and values. Refuses a transaction with more
-/// compares and operations than the store takes.
+/// An upper bound on the memory of a decoded transaction, without its keys and values. Rejects a transaction with more
+/// compares and operations than the store accepts.
 pub(super) fn decoded_bytes(request: &[u8]) -> Result<usize, Error> {
     // The protobuf field numbers of `TxnRequest.compare` and `RequestOp.request_txn`.
     const COMPARE: u32 = 1;
@@ -37,9 +37,9 @@ pub(super) fn decoded_bytes(request: &[u8]) -> Result<usize, Error> {
         for (position, (tag, part)) in length_delimited_fields(transaction).enumerate() {
             let nested = length_delimited_fields(part).filter(|(inner, _)| tag != COMPARE && *inner == NESTED);
             transactions.extend(nested.map(|(_, transaction)| transaction).take(OPERATIONS_MAX + 1));
-            // Each of the three lists begins with room for four items, and grows by doubling.
-            parts = parts + 1;
-            capacity = capacity + if position < 3 { 4 } else { 2 };
+            // Each of the three lists begins with a capacity of four items, and grows by doubling.
+            parts += 1;
+            capacity += if position < 3 { 4 } else { 2 };
             if transactions.len().max(parts) > OPERATIONS_MAX {
                 return Err(error::TOO_MANY_OPERATIONS);
             }
@@ -159,7 +159,7 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Refuses a branch that might put one key twice, or both put and delete a key. Only one branch of a nested transaction
+/// Rejects a branch that might put one key twice, or both put and delete a key. Only one branch of a nested transaction
 /// is executed, so its two branches are allowed to put the same key. As in etcd, a nested transaction is allowed to
 /// delete a key that an earlier nested transaction puts.
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
@@ -435,6 +435,7 @@ async fn long_transaction(
         };
         let mut operation = LongMessage::default();
         operation.add_message(tag, inner)?;
+        // 3 is the field number of `TxnResponse.responses`.
         message.add_message(3, operation)?;
     }
     Ok(message)

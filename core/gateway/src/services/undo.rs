@@ -62,7 +62,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         // A short undo request can cause large writes, so the call reserves memory as a large request would.
         let reserved_bytes =
             if is_dry_run { 0 } else { (MEMORY_FACTOR * page.len()).min(call.limits().message_bytes_max) };
-        call.hold(reserved_bytes)?;
+        call.charge_request(reserved_bytes)?;
         let mut applier = Applier::new(&page);
         while !is_dry_run && let Some((access, request)) = applier.request() {
             match call.execute(access.into(), request).await {
@@ -81,7 +81,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
             }
         }
         last_write = applier.revision().or(last_write);
-        call.release_hold(reserved_bytes);
+        call.release_request(reserved_bytes);
         call.release_memory(page.len());
     }
     Ok(UndoResponse {

@@ -1,5 +1,5 @@
-//! The service `Usage`: which clients use the cluster, and which keys take up its space.
-//! The service `Events` is a survey too.
+//! The service `Usage`: which clients use the cluster, and which keys take up its space. The service `Events` is also
+//! here, because it is another cluster-wide query.
 
 use super::{only_result, request};
 use crate::{
@@ -49,7 +49,7 @@ pub async fn search(call: &Call, request: SearchRequest) -> Result<SizesResponse
     sizes(call, SizeQuery { prefix: &prefix, measure: Measure::Matches(&text), cursor: &cursor, limit }).await
 }
 
-/// Asks all members about a topic. The driver merges their answers into one encoded `R`, which is decoded here.
+/// Queries all members about a topic. The driver merges their responses into one encoded `R`, which is decoded here.
 pub async fn cluster_query<R: Message + Default>(call: &Call, topic: Topic) -> Result<R, Error> {
     match call.query_node(|tag| ClientRequest::new(tag, Admin::ClusterQuery(topic))).await? {
         ClientResponse::ClusterQuery { payload, .. } => R::decode(payload).map_err(|_| error::UNEXPECTED_REPLY),

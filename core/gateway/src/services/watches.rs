@@ -1,17 +1,17 @@
 //! The service `Watch`: many watches share one stream.
 //!
-//! The requests of a stream are answered in order. A watch without a start revision begins after the current
-//! revision, which is read linearizably. So the client sees every write that begins after the `created` response, and
-//! no write that completed before the watch was requested. A member without a leader serves watches from its own state,
-//! as in etcd.
+//! The requests of a stream are handled in order. A watch without a start revision begins after the current revision,
+//! which is read linearizably. So the client sees every write that begins after the `created` response, and no write
+//! that completed before the watch was requested. A member without a leader serves watches from its own state, as in
+//! etcd.
 //!
 //! The member sends the events of each watch in order, and reports its progress. The gateway forwards the events of a
 //! revision only when it has all of them. A progress notification for a revision is sent only after every event up to
-//! that revision. If the member refuses a watch temporarily, the gateway reopens the watch where the events stopped.
+//! that revision. If the member rejects a watch temporarily, the gateway reopens the watch where the events stopped.
 
 use super::{decode, key_value, keys, request};
 use crate::{
-    calls::{Call, CallEvent, translating},
+    calls::{Call, CallEvent, translation_work},
     error::{self, Code, Error},
     ids::RequestId,
     messages::{
@@ -33,10 +33,10 @@ use iosdb_store::{Event, Keys, List, Operation, Transaction, Watch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The watch id in a response that concerns no single watch: the progress of the whole stream, or a refused creation.
+/// The watch id in a response that concerns no single watch: the progress of the whole stream, or a rejected creation.
 const NO_WATCH: i64 = -1;
 /// The delay before reopening a watch, or before retrying a read of the current revision. The delay before reopening
-/// doubles with each refusal of the watch, up to [`BACKOFF_MAX`].
+/// doubles with each rejection of the watch, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Nanos = Nanos::millis(100);
 const BACKOFF_MAX: Nanos = Nanos::secs(2);
 
@@ -61,7 +61,7 @@ struct StreamWatch {
     parts: Vec<Bytes>,
     wants_progress: bool,
     wants_fragments: bool,
-    /// The revision that this watch must reach before a progress request is answered. Usually the target is the
+    /// The revision that this watch must reach before a progress request gets its response. Usually the target is the
     /// member's revision at the time of the request. `None` if no request is pending.
     progress_target: Option<Revision>,
     /// Whether to send the client a progress notification when the member reports this watch's progress.
@@ -74,7 +74,7 @@ struct WatchStream<'c> {
     id_by_tag: BTreeMap<RequestId, i64>,
     /// The start revision and the id of each watch.
     start_revisions: BTreeSet<(Revision, i64)>,
-    /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
+    /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get a response.
     ended_watches: BTreeSet<i64>,
     /// Where the search for the next automatically assigned watch id starts.
     next_auto_id: i64,
@@ -84,7 +84,7 @@ struct WatchStream<'c> {
     messages_before_read: u64,
     /// Number of messages handled.
     handled_count: u64,
-    /// While a client's progress request is unanswered: the watches whose progress is not known yet.
+    /// While a client's progress request is pending: the watches whose progress is not known yet.
     pending_progress: Option<BTreeSet<i64>>,
     /// The revision of the member at the last progress request.
     requested_revision: Revision,
@@ -148,7 +148,8 @@ impl WatchStream<'_> {
         self.watches.contains_key(&id) || self.ended_watches.contains(&id)
     }
 
-    /// Passes each id only once, however many of them the client has chosen itself.
+    /// Assigns the next free watch id. The search never visits an id twice, so it stays cheap even if the client has
+    /// chosen many ids itself.
     fn take_auto_id(&mut self) -> i64 {
         let id = (self.next_auto_id..).find(|id| !self.is_id_in_use(*id)).expect("some id is free");
         self.next_auto_id = id + 1;
@@ -163,7 +164,7 @@ impl WatchStream<'_> {
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = keys(key, &create.range_end);
-        let rejection = if let Some(denial) = self.denial(keys).await {
+        let rejection = if let Some(denial) = self.check_permission(keys).await {
             Some(cancel_reason(&denial).into())
         } else if create.start_revision < 0 {
             Some(error::COMPACTED.text)
@@ -173,9 +174,9 @@ impl WatchStream<'_> {
             let is_duplicate = create.watch_id != 0 && self.is_id_in_use(create.watch_id);
             is_duplicate.then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
-        if let Some(why) = rejection {
+        if let Some(reason) = rejection {
             let watch_id = NO_WATCH;
-            let cancel_reason = why.into_owned();
+            let cancel_reason = reason.into_owned();
             let rejection = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
             self.call.send(&rejection).await;
             return Ok(());
@@ -221,7 +222,7 @@ impl WatchStream<'_> {
 
     /// Returns an error if the caller may not watch `keys`. The node checks this too, but only after the `created`
     /// response has been sent.
-    async fn denial(&self, keys: Keys<'_>) -> Option<Error> {
+    async fn check_permission(&self, keys: Keys<'_>) -> Option<Error> {
         if !self.call.auth_status().is_enabled {
             return None;
         }
@@ -291,8 +292,9 @@ impl WatchStream<'_> {
             self.call.record_limit("reply_bytes_max", true);
             let revision = watch.next_revision;
             let limit = self.call.limits().reply_bytes_max >> 20;
-            let what = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
-            let cancel_reason = Error::beyond(Code::ResourceExhausted, Limit::ClientsMemory, what).text.into_owned();
+            let details = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
+            let cancel_reason =
+                Error::limit_exceeded(Code::ResourceExhausted, Limit::ClientsMemory, details).text.into_owned();
             self.call.count_rejection(Limit::ClientsMemory);
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
@@ -309,8 +311,8 @@ impl WatchStream<'_> {
         }
         let Some(progress_target) = watch.progress_target else { return };
         if next <= progress_target {
-            // The member has not caught up yet. Ask for progress again, by adding 0 credit: unless asked, the member
-            // sends something only when it has events.
+            // The member has not caught up yet. Request progress again, by adding 0 credit: without such a request, the
+            // member sends something only when it has events.
             return self.call.add_credit(tag, 0);
         }
         watch.progress_target = None;
@@ -374,7 +376,7 @@ impl WatchStream<'_> {
         self.report_progress().await;
     }
 
-    /// Reopens watches that are due, and asks for the progress of the watches whose clients want notifications.
+    /// Reopens watches that are due, and requests the progress of the watches whose clients want notifications.
     fn wake(&mut self) {
         let now = self.call.now();
         let due: Vec<_> = self.closed_watches.extract_if(..=(now, i64::MAX), |_| true).collect();
@@ -392,8 +394,8 @@ impl WatchStream<'_> {
 
     // ---- Progress of the whole stream, on request.
 
-    /// Handles a progress request for the whole stream. The answer has the watch id -1, and comes when the progress of
-    /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
+    /// Handles a progress request for the whole stream. The response has the watch id -1, and is sent when the progress
+    /// of every watch is known. As in etcd, there is no response while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.with_member(|member| member.status.revision);
         // A client may send thousands of requests at once, so a repeated request must not iterate over the watches.
@@ -407,7 +409,7 @@ impl WatchStream<'_> {
         self.report_progress().await;
     }
 
-    /// Adds a new watch to the client's unanswered progress request, if there is one.
+    /// Adds a new watch to the client's pending progress request, if there is one.
     fn add_to_progress_request(&mut self, id: i64) {
         let revision = self.call.with_member(|member| member.status.revision);
         let (Some(pending_progress), Some(watch)) = (&mut self.pending_progress, self.watches.get_mut(&id)) else {
@@ -421,11 +423,11 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Answers the client's progress request once the progress of every watch is known.
+    /// Responds to the client's progress request once the progress of every watch is known.
     ///
-    /// A client resumes all its watches after the revision of the answer. If one watch had already passed that
-    /// revision, the client would get some of its events twice. So the gateway first asks the member again for the
-    /// progress of the watches that lag behind the others.
+    /// A client resumes all its watches after the revision of the response. If one watch had already passed that
+    /// revision, the client would get some of its events twice. So the gateway first requests the progress again for
+    /// the watches that lag behind the others.
     async fn report_progress(&mut self) {
         if self.pending_progress.take_if(|pending_progress| pending_progress.is_empty()).is_none() {
             return;
@@ -449,7 +451,7 @@ impl WatchStream<'_> {
 
 impl StreamWatch {
     /// The bytes that the call is charged for this watch. The member's own limit on watches is not enough, because the
-    /// member does not know of a refused watch that waits to be reopened.
+    /// member does not know of a rejected watch that waits to be reopened.
     fn memory(&self) -> usize {
         size_of::<Self>() + self.payload.len()
     }
@@ -463,11 +465,11 @@ impl StreamWatch {
         std::mem::take(&mut self.parts)
     }
 
-    /// Asks the member for the progress of this watch. If the watch waits to be reopened, the first response after
+    /// Requests the progress of this watch from the member. If the watch waits to be reopened, the first response after
     /// reopening reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
-        // If a target was already set, the member's answer is still pending. `forward_events` asks again if that answer
-        // does not reach the new target.
+        // If a target was already set, the member's response is still pending. `forward_events` repeats the request if
+        // that response does not reach the new target.
         if self.progress_target.replace(revision).is_none() {
             self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
         }
@@ -486,9 +488,9 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
     let held_bytes = payloads.iter().map(Bytes::len).sum();
     call.charge_memory(held_bytes);
     for payload in payloads {
-        // A single payload was paid for when it arrived.
+        // The work for a single payload was already charged when it arrived.
         if payloads.len() > 1 {
-            call.spend(translating(payload.len())).await;
+            call.charge_work(translation_work(payload.len())).await;
         }
         let mut encoded = call.encoded_events(payload, encode_events);
         let mut end = if wants_fragments { 0 } else { encoded.len() };
@@ -502,7 +504,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
             }
             // Skip the one-byte field tag.
             let length = prost::decode_length_delimiter(&encoded[end + 1..]).expect("the gateway encoded the event");
-            size = size + length;
+            size += length;
             end = end + 1 + prost::length_delimiter_len(length) + length;
         }
         events.push(encoded);

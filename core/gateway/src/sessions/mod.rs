@@ -1,14 +1,14 @@
 //! The gateway's only path to the cluster: in-memory (*local*) connections to the node in the same process.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
-//! so the pool grows with the load. When the pool is exhausted, requests are refused. A request may have to wait for
+//! so the pool grows with the load. When the pool is exhausted, requests are rejected. A request may have to wait for
 //! earlier requests of its session. So a busy session serves only one [tenant](iosdb_core::fair), and does not mix
 //! urgent requests with ordinary ones. The first session is reserved for urgent requests, so that leases are kept alive
-//! and health checks are answered under any load.
+//! and health checks are served under any load.
 //!
-//! The node checks alarms and the quota against its own state, which may lag behind the cluster. So a write that they
-//! refuse is sent once more, after a linearizable read has brought that state up to date. This is safe because the
-//! first attempt is known not to be executed. The second refusal is final.
+//! The node checks alarms and the quota against its own state, which may lag behind the cluster. So a write that is
+//! rejected because of an alarm or the quota is sent once more, after a linearizable read has brought that state up to
+//! date. This is safe because the first attempt is known not to be executed. The second rejection is final.
 //!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Watches need no session
 //! either: each call (RPC) has its own [connection](watch_connection) for its watches, so that the node can pause all
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
 const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
-/// For requests up to this size, the limit on their number is enough.
+/// Requests of up to this many bytes are not counted as memory, because the limit on their number is enough.
 const UNCOUNTED_BYTES_MAX: usize = 512;
 /// The index of the session for urgent requests.
 const URGENT_SESSION: usize = 0;
@@ -77,7 +77,7 @@ pub(crate) struct Submission(Option<usize>);
 enum WriteStage {
     /// The first attempt has no outcome yet.
     Sent(StoreRequest),
-    /// The first attempt was refused, and the linearizable read has no outcome yet.
+    /// The first attempt was rejected, and the linearizable read has no outcome yet.
     AwaitsRead(StoreRequest),
     SentAgain,
 }
@@ -102,8 +102,17 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        let (pool, tenant_and_urgency, outbox, large_requests, large_bytes, writes) = Default::default();
-        Self { pool, tenant_and_urgency, limits, reached_limits, seed, outbox, large_requests, large_bytes, writes }
+        Self {
+            pool: Vec::new(),
+            tenant_and_urgency: Vec::new(),
+            limits,
+            reached_limits,
+            seed,
+            outbox: Outbox::default(),
+            large_requests: BTreeMap::new(),
+            large_bytes: Shares::default(),
+            writes: BTreeMap::new(),
+        }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -133,11 +142,12 @@ impl Sessions {
         let tenant = request.caller.borrowed().tenant();
         let bytes = request.payload.len();
         if bytes > UNCOUNTED_BYTES_MAX {
-            // Small requests still pass when large ones have reached the limit.
-            let extra = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
-            if !self.large_bytes.has_capacity(tenant, self.limits.request_memory_max + extra) {
-                let why = WhyNotDone::QueueFull { limit: self.large_requests.len() };
-                self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+            // Small requests get a higher limit, so that they are still accepted when large ones have used up the
+            // memory.
+            let extra_bytes = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
+            if !self.large_bytes.has_capacity(tenant, self.limits.request_memory_max + extra_bytes) {
+                let reason = WhyNotDone::QueueFull { limit: self.large_requests.len() };
+                self.outbox.outcomes.push_back((id, Outcome::NotDone { why: reason }));
                 return Submission(None);
             }
             self.large_requests.insert(id, (tenant, bytes));
@@ -148,7 +158,7 @@ impl Sessions {
     }
 
     /// Ends a request as not done, as soon as it is known that no attempt was executed. A write that may have been
-    /// executed goes on until its outcome is known.
+    /// executed continues until its outcome is known.
     pub fn withdraw(&mut self, now: Time, id: RequestId, submission: Submission) {
         // A write may have moved to another session for its second attempt.
         let session_of_write = self.writes.get(&id).map(|(index, _)| *index);
@@ -157,8 +167,9 @@ impl Sessions {
         }
     }
 
-    /// Stops retrying a write whose caller has gone. The caller may continue at another member, and a retry after an
-    /// outage would undo what it does there. An attempt that the node already has may still take effect.
+    /// Stops retrying a write whose caller no longer waits for it. The caller may continue at another member, and a
+    /// retry after an outage could overwrite the caller's later writes. An attempt that the node already has may still
+    /// take effect.
     pub fn abandon_write(&mut self, id: RequestId) {
         if let Some((index, _)) = self.writes.remove(&id) {
             self.pool[index].abandon_write(id);
@@ -178,8 +189,8 @@ impl Sessions {
         let Some(index) = self.choose(tenant, is_urgent) else {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
-            let why = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
-            self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
+            let reason = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
+            self.outbox.outcomes.push_back((id, Outcome::NotDone { why: reason }));
             return Submission(None);
         };
         // An ordinary request goes to session 1 by preference. Using a later session counts as reaching the limit.
@@ -270,8 +281,9 @@ impl Sessions {
         }
     }
 
-    /// The request that follows `outcome`, or `None` if that outcome is final. If the read fails, its error is the
-    /// outcome of the write: the refusal may be stale.
+    /// The request that follows `outcome` when a write is retried, or `None` if that outcome is final. If the
+    /// linearizable read fails, its error becomes the outcome of the write, because the first rejection may be out of
+    /// date.
     fn next_request(&mut self, id: RequestId, outcome: &Outcome) -> Option<(StoreRequest, WriteStage)> {
         match (self.writes.remove(&id)?.1, outcome) {
             (

@@ -120,10 +120,10 @@ impl Session {
             ClientOutput::Complete { operation, outcome } => {
                 outbox.outcomes.push_back((RequestId(operation.0), outcome));
             }
-            ClientOutput::Event(note @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
-                tracing::debug!(?note, "session of the gateway");
+            ClientOutput::Event(event @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
+                tracing::debug!(note = ?event, "session of the gateway");
             }
-            ClientOutput::Event(note) => tracing::trace!(?note, "session of the gateway"),
+            ClientOutput::Event(event) => tracing::trace!(note = ?event, "session of the gateway"),
             ClientOutput::Learned { .. }
             | ClientOutput::Events { .. }
             | ClientOutput::WatchEnded { .. }

@@ -44,7 +44,7 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");
     // Listing alarms normally goes through the log, like a write. A full disk accepts no writes, so in that case the
-    // request must be answered without the log.
+    // request must be served without the log.
     disk_full.storage = Storage::Full;
     disk_full.stalled_requests = Some(Vec::new());
     for mut world in [above_quota, disk_full] {
@@ -63,9 +63,9 @@ fn a_lagging_member_does_not_reject_a_write_for_an_alarm_or_a_quota_that_no_long
     above_quota.put("a", "v");
     for mut world in [with_alarm, above_quota] {
         let put = PutRequest { key: "b".into(), ..Default::default() };
-        let refused = world.call::<PutResponse>("/etcdserverpb.KV/Put", &put).map(drop);
-        assert_eq!(refused, failure(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
-        world.store_of_leader = Some(Store::new(Limits::default()));
+        let result = world.call::<PutResponse>("/etcdserverpb.KV/Put", &put).map(drop);
+        assert_eq!(result, failure(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
+        world.leader_store = Some(Store::new(Limits::default()));
         assert_eq!(world.put("b", ""), 2);
     }
 }

@@ -68,13 +68,14 @@ fn reads_watches_and_administration_have_their_caller() {
     call(&mut world, "/etcdserverpb.Watch/Watch", &agent, &watch);
     call(&mut world, "/etcdserverpb.Cluster/MemberList", &agent, &MemberListRequest::default());
     let requests = world.requests.iter().map(|(_, request)| request);
-    let requests = requests.filter(|it| matches!(it.body, Body::Read { .. } | Body::Watch { .. } | Body::Admin(_)));
+    let requests =
+        requests.filter(|request| matches!(request.body, Body::Read { .. } | Body::Watch { .. } | Body::Admin(_)));
     let callers: Vec<_> = requests.map(|request| request.caller.clone()).collect();
     assert_eq!(callers, vec![alice.with_program("etcdctl"); 3]);
 }
 
 #[test]
-fn write_of_the_driver_is_not_sent_once_its_caller_has_gone() {
+fn write_of_the_driver_is_not_sent_after_its_caller_has_disconnected() {
     let mut world = World::new();
     world.gateway.connect(OTHER_CONNECTION);
     post(&mut world, "/request", "wget");

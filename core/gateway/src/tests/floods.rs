@@ -1,4 +1,4 @@
-//! What an unauthenticated client can make `h2` and `hyper` do or keep.
+//! Tests that limit the work and the memory that an unauthenticated client can cause in `h2` and `hyper`.
 
 use super::{World, users::world};
 use bytes::Bytes;
@@ -110,7 +110,7 @@ fn unread_responses_of_h2_count_as_memory() {
 }
 
 #[test]
-fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_turns() {
+fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_iterations() {
     const CONNECTIONS: u64 = 50;
     let world = &mut world();
     let blocked_request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";

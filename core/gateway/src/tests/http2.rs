@@ -1,4 +1,4 @@
-//! HTTP/2 requests that are not gRPC.
+//! Tests of HTTP/2 requests that are not gRPC.
 
 use super::World;
 use crate::{HttpRequest, transport::Pipe};
@@ -98,7 +98,7 @@ impl Http2Client {
         (response.status().as_u16(), self.read(response.body_mut()))
     }
 
-    /// Acts as the driver: answers all requests that wait for the driver with 503. Returns how many there were.
+    /// Acts as the driver: responds with 503 to all requests that wait for the driver. Returns how many there were.
     fn reject_requests(&mut self) -> usize {
         let requests = self.world.gateway.take_requests();
         for HttpRequest { id, .. } in &requests {
@@ -126,7 +126,7 @@ fn json_requests_get_the_right_http_status() {
 }
 
 #[test]
-fn driver_answers_plain_http_requests() {
+fn driver_responds_to_plain_http_requests() {
     let mut client = Http2Client::new();
     let put = "POST /etcdserverpb.KV/Put";
     for (line, content_type, body) in [

@@ -1,4 +1,4 @@
-//! The JSON gateway: its paths, message format, streams and errors.
+//! Tests of the JSON gateway: its paths, message format, streams and errors.
 
 use super::World;
 use crate::Code;
@@ -50,15 +50,15 @@ impl JsonClient {
         self.take()
     }
 
-    /// Calls a method, and returns the JSON answer without its `header` field.
+    /// Calls a method, and returns the JSON response without its `header` field.
     fn call(&mut self, path: &str, request: &Value) -> Value {
         let (status, body) = self.post(path, "", &request.to_string());
-        let mut answer: Value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("no JSON: {body}"));
+        let mut response: Value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("no JSON: {body}"));
         if status == 200 {
-            let header = answer.as_object_mut().unwrap().remove("header").expect("each answer has a header");
+            let header = response.as_object_mut().unwrap().remove("header").expect("each answer has a header");
             assert_eq!(header["cluster_id"], "5");
         }
-        answer
+        response
     }
 }
 
@@ -107,7 +107,7 @@ fn errors_have_the_status_of_their_code() {
     let mut client = JsonClient::new();
     let failure = |code: Code, text: &str| format!(r#"{{"error":{text:?},"code":{},"message":{text:?}}}"#, code as i32);
     let future_revision = "etcdserver: mvcc: required revision is a future revision";
-    for (path, body, status, answer) in [
+    for (path, body, status, expected_body) in [
         ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(Code::OutOfRange, future_revision)),
         ("/v3/kv/range", "{}", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
         ("/v3/kv/range", "", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
@@ -128,11 +128,11 @@ fn errors_have_the_status_of_their_code() {
             failure(Code::FailedPrecondition, "etcdserver: authentication is not enabled"),
         ),
     ] {
-        assert_eq!(client.post(path, "", body), (status, answer), "{path} {body}");
+        assert_eq!(client.post(path, "", body), (status, expected_body), "{path} {body}");
     }
     for body in ["{", "[]", r#"{"key": 1}"#, r#"{"limit": "x"}"#] {
-        let (status, answer) = client.post("/v3/kv/range", "", body);
-        assert!(status == 400 && answer.contains("\"code\":3"), "{body}: {answer}");
+        let (status, response) = client.post("/v3/kv/range", "", body);
+        assert!(status == 400 && response.contains("\"code\":3"), "{body}: {response}");
     }
     client.send("GET /v3/kv/range HTTP/1.1\r\nHost: h\r\n\r\n");
     assert_eq!(client.take().0, 405);
@@ -180,10 +180,10 @@ fn keep_alive_streams_one_line_per_lease() {
     let granted = client.call("/v3/lease/grant", &json!({"TTL": 60, "ID": 0}));
     let id = granted["ID"].as_str().unwrap();
     let (status, body) = client.post("/v3/lease/keepalive", "", &format!("{{\"ID\": {id}}}\n{{\"ID\": \"{}\"}}", 8));
-    let answers = lines(&body);
-    assert_eq!((status, answers.len()), (200, 2));
-    assert_eq!((&answers[0]["result"]["ID"], &answers[0]["result"]["TTL"]), (&json!(id), &json!("60")));
-    assert_eq!(answers[1]["result"].get("TTL"), None, "there is no such lease");
+    let responses = lines(&body);
+    assert_eq!((status, responses.len()), (200, 2));
+    assert_eq!((&responses[0]["result"]["ID"], &responses[0]["result"]["TTL"]), (&json!(id), &json!("60")));
+    assert_eq!(responses[1]["result"].get("TTL"), None, "there is no such lease");
     // The connection accepts further requests.
     assert_eq!(client.call("/v3/lease/leases", &json!({})), json!({"leases": [{"ID": id}]}));
 }
@@ -224,8 +224,7 @@ fn a_long_event_is_one_line() {
     assert_eq!(response["result"]["events"][0]["kv"]["value"], "A".repeat(8000));
 }
 
-/// A body with many JSON objects is expensive to decode. The gateway refuses a body with too many objects, and delays
-/// further complex bodies after a large one.
+/// A body with many JSON objects is expensive to decode, so the gateway rejects a body with too many objects.
 #[test]
 fn complex_bodies_are_bounded() {
     let mut client = JsonClient::new();
@@ -235,7 +234,7 @@ fn complex_bodies_are_bounded() {
 }
 
 #[test]
-fn a_long_reply_is_rendered_over_many_turns() {
+fn a_long_reply_is_rendered_over_many_iterations() {
     let mut client = JsonClient::new();
     client.world.reconnect_with(crate::Limits { work_per_turn: 1, ..Default::default() });
     client.world.gateway.connect(CONNECTION);
@@ -253,7 +252,7 @@ fn a_long_reply_is_rendered_over_many_turns() {
     assert_eq!(found["kvs"][99]["value"], "dnZ2".repeat(330));
 }
 
-/// A longer turn would cost a leader with a tight CPU limit its leadership.
+/// With a longer iteration, a leader that has a tight CPU limit would miss heartbeats and lose its leadership.
 #[test]
 fn an_iteration_renders_less_than_100_kb_by_default() {
     let JsonClient { mut world, .. } = JsonClient::new();

@@ -1,4 +1,4 @@
-//! Reads, writes and deletions.
+//! Tests of reads, writes and deletions.
 
 use super::{World, bytes, failure};
 use crate::{
@@ -65,8 +65,8 @@ fn count_ignores_limit_and_filters() {
     assert_eq!(read(filtered), ("a".to_owned(), 4, true));
     let count_only = RangeRequest { count_only: true, limit: 1, min_mod_revision: 4, ..all() };
     assert_eq!(read(count_only), (String::new(), 4, false));
-    let one = RangeRequest { key: bytes("b"), limit: 1, ..Default::default() };
-    assert_eq!(read(one), ("b".to_owned(), 1, false));
+    let single_key = RangeRequest { key: bytes("b"), limit: 1, ..Default::default() };
+    assert_eq!(read(single_key), ("b".to_owned(), 1, false));
 }
 
 #[test]
@@ -232,7 +232,8 @@ fn values_and_requests_may_be_as_large_as_in_etcd() {
     assert_eq!(put(&mut world, 2 << 20), failure(Code::ResourceExhausted, error));
 }
 
-/// The mutex of etcd's Go client unlocks by a plain deletion, and takes the same key the next time.
+/// The mutex of etcd's Go client unlocks with a plain deletion, and uses the same key for its next lock. So a late
+/// retry of the deletion could release a lock that was acquired again.
 #[test]
 fn write_is_retried_only_while_its_caller_waits() {
     for is_cancelled in [false, true] {
@@ -247,9 +248,10 @@ fn write_is_retried_only_while_its_caller_waits() {
             call.sender.send_reset(h2::Reason::CANCEL);
             world.run();
         }
-        let (connection, lost) = world.stalled_requests.take().unwrap().remove(0);
-        let refused = ClientResponse::Rejected { request: lost.key(), rejection: Rejection::Deposed { leader: None } };
-        world.gateway.node_responded(world.now, connection, refused);
+        let (connection, lost_request) = world.stalled_requests.take().unwrap().remove(0);
+        let rejection =
+            ClientResponse::Rejected { request: lost_request.key(), rejection: Rejection::Deposed { leader: None } };
+        world.gateway.node_responded(world.now, connection, rejection);
         world.wait(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }

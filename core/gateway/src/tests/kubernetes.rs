@@ -1,4 +1,4 @@
-//! The requests of a Kubernetes API server, and the answers that it relies on.
+//! Tests the requests of a Kubernetes API server, and the responses that it relies on.
 //!
 //! The API server creates, changes and deletes an object by a transaction that compares the object's last revision. It
 //! reads all pages of a list at the same revision, and then starts a watch just after that revision. It also takes
@@ -102,7 +102,7 @@ fn watch_continues_from_the_revision_of_a_list() {
     let entry = event.kv.as_ref().unwrap();
     let previous = event.prev_kv.as_ref().unwrap();
     assert_eq!((entry.mod_revision, &previous.value[..], previous.mod_revision), (5, &b"1"[..], 4));
-    // The API server asks for progress to know that its cache is up to date.
+    // The API server requests progress to find out whether its cache is up to date.
     write(&mut world, "/registry/nodes/n", "1", 0, 0).unwrap();
     let progress = send(&mut world, RequestUnion::ProgressRequest(WatchProgressRequest {}));
     let last = progress.last().unwrap();
@@ -112,15 +112,15 @@ fn watch_continues_from_the_revision_of_a_list() {
 #[test]
 fn api_servers_take_turns_to_compact() {
     let mut world = World::new();
-    let take_turn = |world: &mut World, version| {
+    let try_to_win_compaction = |world: &mut World, version| {
         let put = PutRequest { key: bytes("compact_rev_key"), value: bytes("1"), ..Default::default() };
         let union = TargetUnion::Version(version);
         txn_if(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
     };
-    assert!(take_turn(&mut world, 0));
-    assert!(!take_turn(&mut world, 0), "another API server came first");
+    assert!(try_to_win_compaction(&mut world, 0));
+    assert!(!try_to_win_compaction(&mut world, 0), "another API server came first");
     write(&mut world, "/registry/pods/a", "1", 0, 0).unwrap();
-    assert!(take_turn(&mut world, 1));
+    assert!(try_to_win_compaction(&mut world, 1));
     let request = CompactionRequest { revision: 3, physical: false };
     let compacted: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &request).unwrap();
     assert_eq!(compacted.header.unwrap().revision, 4);

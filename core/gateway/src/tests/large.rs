@@ -1,4 +1,4 @@
-//! Requests that touch more keys or bytes than fit into one reply of the store.
+//! Tests of requests that touch more keys or bytes than fit into one reply of the store.
 
 use super::{
     CONNECTION, World, bytes, failure,
@@ -51,7 +51,7 @@ fn long_range_respects_backpressure_and_survives_a_compaction() {
 }
 
 #[test]
-fn range_stream_sends_chunks_and_rejects_to_sort() {
+fn range_stream_sends_chunks_and_rejects_sorting() {
     let mut world = world_with(5, MIB / 2);
     let mut call = world.open("/etcdserverpb.KV/RangeStream", &[]);
     call.send(&all_keys());
@@ -65,8 +65,8 @@ fn range_stream_sends_chunks_and_rejects_to_sort() {
         assert_eq!((chunk.kvs.len() as i64, chunk.header.is_some(), chunk.more, chunk.count), (limit, true, true, 5));
     }
     let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..all_keys() };
-    let refused = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &descending);
-    assert_eq!(refused, failure(Code::Unimplemented, "RangeStream supports neither sorting nor filters"));
+    let result = world.call::<RangeStreamResponse>("/etcdserverpb.KV/RangeStream", &descending);
+    assert_eq!(result, failure(Code::Unimplemented, "RangeStream supports neither sorting nor filters"));
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn the_writes_of_an_undo_count_against_the_request_memory() {
     world.reconnect_with(Limits { request_memory_max: 25_000, ..Limits::default() });
     let mut calls = [(); 4].map(|()| world.open("/iospb.Undo/Undo", &[]));
     calls.iter_mut().for_each(|call| call.send(&UndoRequest { revision: 3, ..Default::default() }));
-    let restored = calls.each_mut().map(|call| call.next::<UndoResponse>(&mut world).map(|it| it.restored));
+    let restored = calls.each_mut().map(|call| call.next::<UndoResponse>(&mut world).map(|response| response.restored));
     assert!(restored.contains(&Some(1)) && restored.contains(&None), "{restored:?}");
 }
 

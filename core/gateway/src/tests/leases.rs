@@ -49,7 +49,7 @@ fn keys_of_a_lease_are_deleted_at_one_revision() {
     world.wait(Nanos::secs(4));
     assert_eq!(time_to_live(&mut world, 7).ttl, 6);
     world.wait(Nanos::secs(6));
-    // This write takes the place of a tick.
+    // This write advances log time, as a tick would in a real cluster.
     world.execute(iosdb_core::service::Access::Write, &crate::sessions::empty_request()).unwrap();
     let expired = time_to_live(&mut world, 7);
     assert_eq!((expired.id, expired.ttl, expired.granted_ttl), (7, -1, 0));
@@ -69,10 +69,10 @@ fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
     let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
     world.wait(Nanos::secs(9));
     [7, 8, 7].iter().for_each(|id| stream.send(&LeaseKeepAliveRequest { id: *id }));
-    let answers: Vec<(i64, i64)> = std::iter::from_fn(|| stream.next::<LeaseKeepAliveResponse>(&mut world))
-        .map(|answer| (answer.id, answer.ttl))
+    let responses: Vec<(i64, i64)> = std::iter::from_fn(|| stream.next::<LeaseKeepAliveResponse>(&mut world))
+        .map(|response| (response.id, response.ttl))
         .collect();
-    assert_eq!(answers, [(7, 10), (8, 0), (7, 10)]);
+    assert_eq!(responses, [(7, 10), (8, 0), (7, 10)]);
     assert_eq!(time_to_live(&mut world, 7).ttl, 10);
     stream.close();
     assert_eq!(stream.next::<LeaseKeepAliveResponse>(&mut world), None);
@@ -108,7 +108,7 @@ fn keep_alive_does_not_wait_for_the_slow_refresh_of_another_lease() {
 #[test]
 fn long_list_of_leases_is_read_in_pages() {
     let mut world = World::new();
-    // A reply has room for eight ids.
+    // A reply of the store can hold eight ids.
     world.store = Store::with_work_limits(Default::default(), WorkLimits { reply_bytes: 64, ..WorkLimits::DEFAULT });
     (1..=20).for_each(|id| assert!(grant(&mut world, 10, id).is_ok()));
     let list: LeaseLeasesResponse = world.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}).unwrap();

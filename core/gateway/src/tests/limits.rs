@@ -1,4 +1,4 @@
-//! Limits on the memory that clients can make the gateway hold.
+//! Tests of the limits on the memory that clients can make the gateway hold.
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
@@ -149,8 +149,8 @@ fn large_requests_are_rejected_while_request_memory_is_exhausted() {
         call
     };
     let calls = [MIB, 5000, 1000].map(&mut start_put);
-    let refused = Some((Code::ResourceExhausted, "etcdserver: too many requests".to_owned()));
-    assert_eq!(calls.each_ref().map(|call| call.failure()), [None, refused, None]);
+    let rejected = Some((Code::ResourceExhausted, "etcdserver: too many requests".to_owned()));
+    assert_eq!(calls.each_ref().map(|call| call.failure()), [None, rejected, None]);
 }
 
 #[test]
@@ -179,17 +179,17 @@ fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     put(&mut world, "b", MIB);
     world.client = Client::with_windows("http://h:2379", 1 << 16, 1 << 20);
     world.set_limits(Limits::default());
-    let mut greedy = world.open("/etcdserverpb.KV/Range", &[]);
-    let mut modest = world.open("/etcdserverpb.KV/Put", &[]);
-    greedy.send(&RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() });
+    let mut large_call = world.open("/etcdserverpb.KV/Range", &[]);
+    let mut small_call = world.open("/etcdserverpb.KV/Put", &[]);
+    large_call.send(&RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() });
     world.run();
     assert_eq!(world.gateway.shed(CONNECTION, 1, 9 * MIB), None);
     assert!(world.gateway.shed(CONNECTION, 1, 1) > Some(MIB / 2) && memory(&world) < MIB / 8);
-    assert_eq!(greedy.next::<PutResponse>(&mut world), None);
-    let (code, text) = greedy.failure().unwrap();
+    assert_eq!(large_call.next::<PutResponse>(&mut world), None);
+    let (code, text) = large_call.failure().unwrap();
     assert!(code == Code::Unavailable && text.starts_with("limit `clients_memory`"), "{text}");
-    modest.send(&PutRequest { key: bytes("c"), ..Default::default() });
-    assert!(modest.next::<PutResponse>(&mut world).is_some());
+    small_call.send(&PutRequest { key: bytes("c"), ..Default::default() });
+    assert!(small_call.next::<PutResponse>(&mut world).is_some());
 }
 
 /// The *parts* of a transaction are its compares and operations, including those of nested transactions.
@@ -265,7 +265,7 @@ fn requests_wait_for_the_windows_of_the_gateway() {
         let mut calls: Vec<_> = (0..count).map(|_| world.open("/etcdserverpb.KV/Put", &[])).collect();
         calls.iter_mut().for_each(|call| call.send(&request));
         let chunks = std::iter::repeat_with(|| world.client.advance().map(|()| world.client.take_output()).unwrap());
-        let sent = chunks.take_while(|piece| !piece.is_empty()).collect::<Vec<_>>().concat();
+        let sent = chunks.take_while(|chunk| !chunk.is_empty()).collect::<Vec<_>>().concat();
         assert!((window..window + MIB / 100).contains(&sent.len()), "{} bytes with frame headers", sent.len());
         world.gateway.receive(CONNECTION, &sent);
         assert!(calls.iter_mut().all(|call| call.next::<PutResponse>(&mut world).is_some()));

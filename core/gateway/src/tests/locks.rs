@@ -129,8 +129,8 @@ fn unlock(world: &mut World, key: &str) {
 #[test]
 fn lock_fails_without_its_lease_or_key() {
     let mut world = world();
-    let refused = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
-    assert_eq!(refused, failure(Code::NotFound, "etcdserver: requested lease not found"));
+    let result = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
+    assert_eq!(result, failure(Code::NotFound, "etcdserver: requested lease not found"));
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     let waiting = [0xb, 0xc].map(|lease| start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
     world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();
@@ -247,11 +247,11 @@ fn a_cancelled_lock_call_tries_to_delete_its_key_for_ten_minutes() {
     world.stalled_requests = Some(Vec::new());
     waiting.sender.send_reset(h2::Reason::CANCEL);
     world.run();
-    let asks_the_node = [570, 10].map(|seconds| {
+    let sends_requests = [570, 10].map(|seconds| {
         world.wait(Nanos::secs(seconds));
         world.requests.clear();
         world.wait(Nanos::secs(25));
         !world.requests.is_empty()
     });
-    assert_eq!(asks_the_node, [true, false]);
+    assert_eq!(sends_requests, [true, false]);
 }

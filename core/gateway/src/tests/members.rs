@@ -13,9 +13,9 @@ use iosdb_core::{
     message::InForce,
 };
 
-/// A membership (list of members) with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
+/// A membership with the voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
 pub(super) fn membership() -> Membership {
-    let disk = |id: u8| {
+    let entry = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));
         let addresses = Addresses {
             peer: Some(format!("h{id}:1")),
@@ -25,31 +25,33 @@ pub(super) fn membership() -> Membership {
         };
         (NodeId(id), MembershipEntry { nonce: DataDirectoryId(id.into()), addresses, silent: None, commit_index: None })
     };
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     Membership {
         node: NodeId(0),
         leader: Some(NodeId(1)),
         commit_index: Index(0),
-        in_force: InForce { epoch: Epoch(0), first: Index(1), draft: draft.clone() },
+        in_force: InForce { epoch: Epoch(0), first: Index(1), draft: spec.clone() },
         level: 1,
         versions: None,
-        voters: (0..3).map(disk).collect(),
-        learners: [disk(3)].into(),
+        voters: (0..3).map(entry).collect(),
+        learners: [entry(3)].into(),
         reservations: [].into(),
         bootstrapped: None,
-        genesis: draft,
+        genesis: spec,
     }
 }
 
 /// Applies a membership change immediately.
 pub(super) fn apply(membership: &mut Membership, change: Change) {
     let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
-    let disk = |nonce, addresses| MembershipEntry { nonce, addresses, silent: None, commit_index: None };
+    let entry = |nonce, addresses| MembershipEntry { nonce, addresses, silent: None, commit_index: None };
     if voters.len() > 0 {
-        membership.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+        membership.voters = voters.map(|((id, nonce), addresses)| (*id, entry(nonce, addresses))).collect();
     }
     membership.reservations.retain(|id, _| !change.reservations.contains_key(id));
-    membership.reservations.extend(change.reservations.into_iter().filter_map(|(id, new)| Some((id, new?))));
+    membership
+        .reservations
+        .extend(change.reservations.into_iter().filter_map(|(id, reservation)| Some((id, reservation?))));
     membership.in_force = InForce { epoch: change.epoch, first: membership.commit_index, draft: change.draft };
 }
 
@@ -84,8 +86,11 @@ fn member_add_reserves_a_limited_number_of_fresh_ids() {
     assert!(text.ends_with("in sync with leader"), "{text}");
     world.call::<()>("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id: 5 }).unwrap();
     assert_eq!(add(&mut world, "http://h7:1", false).unwrap(), "7 in 1234?7");
-    let taken = MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://h7:1".to_owned()] };
-    assert_eq!(world.call::<()>("/etcdserverpb.Cluster/MemberUpdate", &taken).unwrap_err().0, Code::FailedPrecondition);
+    let update_to_taken_url = MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://h7:1".to_owned()] };
+    assert_eq!(
+        world.call::<()>("/etcdserverpb.Cluster/MemberUpdate", &update_to_taken_url).unwrap_err().0,
+        Code::FailedPrecondition
+    );
     assert_eq!(add(&mut world, "http://h7:1", false).unwrap_err().0, Code::FailedPrecondition);
     let (_, text) = (1..8).find_map(|port| add(&mut world, &format!("http://h8:{port}"), true).err()).unwrap();
     assert_eq!(text, "etcdserver: too many learner members in cluster");
@@ -122,7 +127,7 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
     };
     assert_eq!(update("http://h9:1").unwrap(), "http://h9:1");
     assert_eq!(update("http://h1:1"), failure(Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
-    for (url, why) in [
+    for (url, expected_text) in [
         ("http://0.0.0.0:1", "nobody can connect to it"),
         ("http://h9:0", "port 0"),
         ("http://:1", "write host:port"),
@@ -131,7 +136,7 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
         ("http://h0:2379", "serves clients there"),
     ] {
         let (code, text) = update(url).unwrap_err();
-        assert!(code == Code::InvalidArgument && text.contains(why), "{url}: {text}");
+        assert!(code == Code::InvalidArgument && text.contains(expected_text), "{url}: {text}");
     }
     let mut remove = |id| {
         let removed = world.call("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id });

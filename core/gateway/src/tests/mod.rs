@@ -60,8 +60,8 @@ struct OpenWatch {
 struct World {
     pub gateway: Gateway,
     pub store: Store,
-    /// If set, the node lags, and gets this state with the next linearizable read.
-    store_of_leader: Option<Store>,
+    /// If set, the node lags behind the leader, and catches up to this state at the next linearizable read.
+    leader_store: Option<Store>,
     pub now: Time,
     pub leader: Option<NodeId>,
     role: ReportedRole,
@@ -83,10 +83,10 @@ struct World {
     applied: u64,
     /// Everything that the node has received.
     requests: Vec<(ConnectionId, ClientRequest)>,
-    /// Whether the test world treats all HTTP requests as readiness checks, and answers them.
+    /// Whether the test world treats all HTTP requests as readiness checks, and responds to them.
     checks_readiness: bool,
     client: client::Client,
-    /// The gateway gets the client's bytes in pieces of at most this size.
+    /// The gateway gets the client's bytes in chunks of at most this size.
     pub chunk_bytes_max: usize,
 }
 
@@ -100,7 +100,7 @@ impl World {
         Self {
             gateway,
             store: Store::new(StoreLimits::default()),
-            store_of_leader: None,
+            leader_store: None,
             now: Time::ZERO + Nanos::secs(1),
             leader: Some(NodeId(1)),
             role: ReportedRole::Follower,
@@ -160,8 +160,8 @@ impl World {
         loop {
             let _ = self.client.advance();
             let sent = self.client.take_output();
-            sent.chunks(self.chunk_bytes_max).for_each(|piece| {
-                self.gateway.receive(CONNECTION, piece);
+            sent.chunks(self.chunk_bytes_max).for_each(|chunk| {
+                self.gateway.receive(CONNECTION, chunk);
                 if self.chunk_bytes_max < usize::MAX {
                     self.gateway.run_iteration(self.now, self.member());
                 }
@@ -177,11 +177,11 @@ impl World {
         }
     }
 
-    fn wait(&mut self, span: Nanos) {
-        // While requests are stalled, time advances in small steps, so that the node answers in time when a session
-        // asks whether its requests are still pending. Otherwise the session would reconnect.
-        let end = self.now + span;
-        let step = if self.stalled_requests.is_some() { Nanos::millis(100) } else { span };
+    fn wait(&mut self, duration: Nanos) {
+        // While requests are stalled, time advances in small steps, so that the node responds in time when a session
+        // inquires whether its requests are still pending. Otherwise the session would reconnect.
+        let end = self.now + duration;
+        let step = if self.stalled_requests.is_some() { Nanos::millis(100) } else { duration };
         while self.now < end {
             self.now = end.min(self.now + step);
             self.run();
@@ -211,7 +211,7 @@ impl World {
     fn handle(&mut self, connection: ConnectionId, request: ClientRequest) {
         let key = request.key();
         let is_linearizable_read = matches!(request.body, Body::Read { mode: ReadMode::Leader, .. });
-        if let Some(store) = self.store_of_leader.take_if(|_| is_linearizable_read) {
+        if let Some(store) = self.leader_store.take_if(|_| is_linearizable_read) {
             self.store = store;
         }
         let response = match request {
@@ -288,8 +288,8 @@ impl World {
                 assert_eq!(above, Index(self.applied));
                 let length = self.snapshot_bytes;
                 let meta = SnapshotMeta { index: above, state_hash: 7, log_hash: 0, block: 1000, length, checksum: 0 };
-                let taken = DurableSnapshot { meta, revision: self.store.revision() };
-                let snapshot = self.snapshot_written.is_none().then_some(Box::new(taken));
+                let durable_snapshot = DurableSnapshot { meta, revision: self.store.revision() };
+                let snapshot = self.snapshot_written.is_none().then_some(Box::new(durable_snapshot));
                 ClientResponse::Snapshot { tag, snapshot, written: self.snapshot_written.unwrap_or(0) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { meta, number }), .. } => {
@@ -340,7 +340,7 @@ impl World {
         Ok(reply.into())
     }
 
-    /// Answers readiness checks: the member is ready while it has a leader. Returns whether there was a check.
+    /// Responds to readiness checks: the member is ready while it has a leader. Returns whether there was a check.
     fn serve_readiness_checks(&mut self) -> bool {
         let checks = if self.checks_readiness { self.gateway.take_requests() } else { Vec::new() };
         for check in &checks {
@@ -401,7 +401,7 @@ impl World {
         self.run();
     }
 
-    /// Makes the node end all watches with this refusal. Returns the number of watches.
+    /// Makes the node end all watches with this rejection. Returns the number of watches.
     fn reject_watches(&mut self, rejection: &Rejection) -> usize {
         let watches = std::mem::take(&mut self.watches);
         for tag in watches.keys() {

@@ -1,4 +1,4 @@
-//! Tests of transactions, and of the checks that refuse an invalid transaction before it is evaluated.
+//! Tests of transactions, and of the checks that reject an invalid transaction before it is evaluated.
 
 use super::{CodeAndText, World, bytes, failure};
 use crate::{
@@ -126,16 +126,16 @@ fn nested_compares_see_the_state_before_the_transaction() {
 fn duplicate_key_in_a_branch_is_rejected() {
     let duplicate = failure(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
     let mut world = World::new();
-    for refused in [
+    for invalid_branch in [
         vec![put("a"), put("a")],
         vec![put("b"), delete("a", "c")],
         vec![put("a"), nested(vec![put("a")], vec![])],
         vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])],
         vec![nested(vec![delete("a", "")], vec![]), put("a")],
     ] {
-        // The transaction is refused even if the invalid branch would not be executed.
+        // The transaction is rejected even if the invalid branch would not be executed.
         let never_true = Compare { key: bytes("a"), target: CompareTarget::Value as i32, ..Default::default() };
-        let transaction = TxnRequest { compare: vec![never_true], success: refused, failure: vec![] };
+        let transaction = TxnRequest { compare: vec![never_true], success: invalid_branch, failure: vec![] };
         assert_eq!(execute(&mut world, &transaction), duplicate, "{transaction:?}");
     }
     let branches = TxnRequest { success: vec![put("a")], failure: vec![put("a")], ..Default::default() };

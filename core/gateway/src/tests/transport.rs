@@ -86,10 +86,10 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     world.run();
     world.leader = None;
     world.run();
-    let mut refused = world.open(watch, &[("hasleader", "true")]);
-    assert_eq!(refused.next::<StatusResponse>(&mut world), None);
+    let mut rejected = world.open(watch, &[("hasleader", "true")]);
+    assert_eq!(rejected.next::<StatusResponse>(&mut world), None);
     let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
-    assert_eq!(refused.failure(), no_leader);
+    assert_eq!(rejected.failure(), no_leader);
     world.wait(Nanos::secs(2));
     assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, None));
     world.wait(Nanos::secs(2));
@@ -175,7 +175,7 @@ fn the_hash_of_a_revision_does_not_change_with_later_writes() {
 }
 
 #[test]
-fn a_hash_has_the_compacted_revision_minus_one_until_the_first_compaction() {
+fn hash_kv_reports_a_compact_revision_of_minus_one_until_the_first_compaction() {
     let mut world = World::new();
     world.put("a", "1");
     let compacted = |world: &mut World| {
@@ -332,13 +332,13 @@ fn decompression_is_limited_per_iteration() {
     calls.iter_mut().for_each(|call| call.send_bytes(message.clone()));
     world.client.advance().unwrap();
     world.gateway.receive(CONNECTION, &world.client.take_output());
-    let turn = |()| {
+    let run_iteration = |()| {
         assert!(world.gateway.is_active());
         world.gateway.run_iteration(world.now, world.member());
         assert!(world.gateway.memory() < 5 << 20);
         world.serve_requests()
     };
-    assert_eq!([(); 5].map(turn), [2; 5]);
+    assert_eq!([(); 5].map(run_iteration), [2; 5]);
 }
 
 #[test]
@@ -354,6 +354,8 @@ fn learner_serves_only_serializable_reads() {
     assert_eq!(read, failure(Code::FailedPrecondition, "etcdserver: rpc not supported for learner"));
 }
 
+/// An HTTP/2 frame. The kinds in these tests are 1 (`HEADERS`), 3 (`RST_STREAM`), 4 (`SETTINGS`) and 9
+/// (`CONTINUATION`). The flag 4 is `END_HEADERS`.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
@@ -397,7 +399,7 @@ fn a_stream_beyond_the_limit_of_its_connection_is_rejected() {
         let output = world.gateway.take_output(CONNECTION);
         let rejections = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
         assert_eq!(
-            rejections.map(|rejection| output.windows(rejection.len()).any(|it| it == rejection)),
+            rejections.map(|rejection| output.windows(rejection.len()).any(|window| window == rejection)),
             [false, true]
         );
     }
@@ -408,7 +410,8 @@ fn a_large_part_of_a_snapshot_is_sent_in_several_messages() {
     let mut world = World { snapshot_bytes: 1_100_000, ..World::new() };
     let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
     call.send(&SnapshotRequest {});
-    let blobs: Vec<_> = std::iter::from_fn(|| call.next::<SnapshotResponse>(&mut world)).map(|it| it.blob).collect();
+    let blobs: Vec<_> =
+        std::iter::from_fn(|| call.next::<SnapshotResponse>(&mut world)).map(|response| response.blob).collect();
     assert_eq!(blobs.iter().map(|blob| blob.len()).max(), Some(1 << 20));
     assert!(Database::open(Cursor::new(blobs.concat())).unwrap().verify().unwrap());
 }

@@ -97,7 +97,7 @@ fn go_client_is_sent_elsewhere_and_its_write_is_never_executed() {
 }
 
 #[test]
-fn attempts_of_a_patient_go_client_outlast_a_long_outage() {
+fn attempts_of_a_go_client_with_a_long_timeout_outlast_a_long_outage() {
     let without_deadline: Headers = &[("client-api-version", "3.5")];
     let with_long_deadline: Headers = &[("client-api-version", "3.5"), ("grpc-timeout", "60S")];
     for headers in [without_deadline, with_long_deadline] {

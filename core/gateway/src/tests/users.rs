@@ -151,7 +151,12 @@ fn the_request_of_an_open_stream_counts_as_memory() {
 /// The user names whose existence the gateway has checked.
 fn checked_users(world: &World) -> Vec<&str> {
     let check = Body::Read { mode: ReadMode::Stale, payload: AuthRequest::Check(ClusterPermission::User).to_bytes() };
-    world.requests.iter().filter(|(_, it)| it.body == check).filter_map(|(_, it)| it.caller.borrowed().user()).collect()
+    world
+        .requests
+        .iter()
+        .filter(|(_, request)| request.body == check)
+        .filter_map(|(_, request)| request.caller.borrowed().user())
+        .collect()
 }
 
 #[test]
@@ -174,17 +179,17 @@ fn a_health_watch_with_a_large_request_is_rejected() {
 }
 
 #[test]
-fn a_method_without_a_login_takes_one_short_message() {
+fn a_public_method_takes_only_one_short_message() {
     for path in crate::METHODS.iter().filter(|path| crate::services::is_public(path)) {
         let long = crate::grpc::prefix(9000).to_vec();
-        for (bytes, why) in
+        for (bytes, expected_text) in
             [(long, "larger than"), (gzipped(&[0; 9000]), "larger than"), (vec![0; 10], &*error::BAD_MESSAGE.text)]
         {
             let world = &mut world();
             let mut call = world.open(path, &[("grpc-encoding", "gzip")]);
             call.send_bytes(bytes);
             call.next::<()>(world);
-            assert!(call.failure().unwrap().1.contains(why), "{path}: {:?}", call.failure());
+            assert!(call.failure().unwrap().1.contains(expected_text), "{path}: {:?}", call.failure());
         }
     }
 }

@@ -27,7 +27,7 @@ fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() }
 }
 
-fn ask_for_progress(stream: &mut TestCall) {
+fn request_progress(stream: &mut TestCall) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
 }
 
@@ -109,18 +109,18 @@ fn rejected_watch_is_reopened_with_backoff() {
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     let rejections: usize = (0..100)
         .map(|_| {
-            let refused = world.reject_watches(&Rejection::NotReady);
+            let rejected_count = world.reject_watches(&Rejection::NotReady);
             world.now = world.now + Nanos::millis(100);
             world.gateway.run_iteration(world.now, world.member());
             world.serve_requests();
-            refused
+            rejected_count
         })
         .sum();
     assert!((5..12).contains(&rejections), "{rejections} in ten seconds");
     world.wait(Nanos::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
-    // A watch that is refused because of overload is not reopened, but canceled.
+    // A watch that is rejected because of overload is not reopened, but canceled.
     world.reject_watches(&Rejection::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
@@ -177,7 +177,7 @@ fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("a", 4) });
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     world.put("a", "1");
     world.wait(Nanos::secs(20));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
@@ -190,15 +190,15 @@ fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
 fn progress_is_sent_on_request_and_with_progress_notify() {
     let mut world = World::new();
     let mut stream = open(&mut world);
-    // A progress request is answered even if the stream has no watches and the store is empty.
-    ask_for_progress(&mut stream);
+    // A progress request gets a response even if the stream has no watches and the store is empty.
+    request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     create(&mut stream, watch("a", 0));
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("b", 0) });
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1", "-1 r1"]);
     world.put("c", "1");
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r2"]);
     world.put("c", "2");
     world.wait(Nanos::secs(5));
@@ -211,7 +211,7 @@ fn progress_never_runs_ahead_of_an_event() {
     (0..40).for_each(|number| _ = world.put("a", &"v".repeat(number * 10)));
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 2));
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     let mut next_revision = 2;
     let mut progress = None;
     while let Some(response) = stream.next::<WatchResponse>(&mut world) {
@@ -234,12 +234,12 @@ fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("b", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r10"]);
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     create(&mut stream, watch("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
     assert_eq!(responses(&mut stream, &mut world), expected);
-    // The progress request gets no answer while the start revision of any watch is in the future.
-    ask_for_progress(&mut stream);
+    // The progress request gets no response while the start revision of any watch is in the future.
+    request_progress(&mut stream);
     create(&mut stream, watch("a", 99));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);
 }
@@ -249,7 +249,7 @@ fn requested_progress_does_not_wait_for_a_watch_that_has_ended() {
     let mut world = compacted();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r0", "-1 r5"]);
 }
 
@@ -307,7 +307,7 @@ fn a_burst_of_progress_requests_causes_one_node_request_per_watch() {
     (0..50).for_each(|_| create(&mut stream, watch("a", 0)));
     assert_eq!(responses(&mut stream, &mut world).len(), 50);
     world.requests.clear();
-    (0..50).for_each(|_| ask_for_progress(&mut stream));
+    (0..50).for_each(|_| request_progress(&mut stream));
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     assert_eq!(world.requests.len(), 50);
 }
@@ -321,7 +321,7 @@ fn requested_progress_is_that_of_the_slowest_watch() {
     let tags = Vec::from_iter(world.watches.keys().copied());
     let connection = world.watches[&tags[0]].connection;
     world.paused.push(connection);
-    ask_for_progress(&mut stream);
+    request_progress(&mut stream);
     world.run();
     world.put("a", "1");
     for (tag, next) in tags.into_iter().zip([2, 3]) {

@@ -1,9 +1,11 @@
-//! Faults for the Rust client and `ios`. Each runs as a call of its own, while the request or watch is *stalled*: its
-//! responses wait, and an inquiry hears that it is still pending.
+//! Injects faults into the native protocol, which the Rust client and `ios` use. Each fault runs as a call of its own.
+//! Meanwhile the request or watch is *stalled*: its responses are held back, and a client that inquires about it is
+//! told that it is still pending.
 //!
-//! The client repeats a request within its session, so its program notices a lost reply only if its timeout ends first.
+//! The client retries a request within its session, so the application notices a lost reply only if its timeout expires
+//! first.
 
-use super::{Injector, Subject, disturb_watch};
+use super::{FaultTarget, Injector, inject_watch_fault};
 use crate::{
     calls::{Call, CallOutput, Calls},
     faults::Kind,
@@ -15,12 +17,12 @@ use iosdb_core::{
 };
 use iosdb_store::{List, Operation};
 
-/// A write stalls beyond its timeout only if that is at most this long.
+/// A write is stalled beyond its timeout only if the timeout is at most this long.
 const TIMEOUT_MAX: Nanos = Nanos::secs(3);
-/// How long it stalls otherwise, and how long beyond.
+/// How long a write is stalled beyond a short timeout. A write with a longer timeout is stalled for just this long.
 const WRITE_DELAY: Nanos = Nanos::millis(200);
 
-/// What passes on a connection of the native protocol.
+/// A message or event on a connection of the native protocol.
 #[derive(Debug)]
 pub enum Traffic {
     Request(ClientRequest),
@@ -29,6 +31,7 @@ pub enum Traffic {
     Break,
 }
 
+/// A request or watch that a fault has stalled.
 struct Stall {
     injector: Injector,
     id: (ConnectionId, RequestKey),
@@ -42,7 +45,8 @@ impl Stall {
 }
 
 impl Calls {
-    /// What a fault holds back follows as [`CallOutput::Release`].
+    /// Passes `traffic` through fault injection, and returns the traffic to deliver now, if any. Traffic that a fault
+    /// holds back is delivered later as [`CallOutput::Release`].
     pub fn intercept(&mut self, now: Time, connection: ConnectionId, traffic: Traffic) -> Option<Traffic> {
         let Some(injector) = self.injector.clone().filter(|_| self.has_member_started()) else { return Some(traffic) };
         match traffic {
@@ -78,28 +82,31 @@ impl Calls {
                 stall.release(Traffic::Request(request));
             });
         }
-        let possible = [Kind::Refusal, Kind::LostReply, Kind::LateWrite];
-        let possible = if timeout.is_some() { &possible } else { &possible[..1] };
-        let subject = operation.and_then(|operation| Some(Subject::new(operation.name(), first_key(operation)?)));
-        let fault = subject.and_then(|subject| Some((injector.decide(now, &subject, possible)?, subject)));
-        let Some((fault, subject)) = fault else { return Some(Traffic::Request(request)) };
+        let possible_kinds = [Kind::Refusal, Kind::LostReply, Kind::LateWrite];
+        let possible_kinds = if timeout.is_some() { &possible_kinds } else { &possible_kinds[..1] };
+        let fault_target =
+            operation.and_then(|operation| Some(FaultTarget::new(operation.name(), first_key(operation)?)));
+        let fault = fault_target
+            .and_then(|fault_target| Some((injector.decide(now, &fault_target, possible_kinds)?, fault_target)));
+        let Some((fault, fault_target)) = fault else { return Some(Traffic::Request(request)) };
         if fault.kind == Kind::Refusal {
-            let rejection = if fault.coins[0] { Rejection::NotLeader { leader: None } } else { Rejection::OVERLOADED };
-            subject.log(fault.kind, format_args!("it is not executed; the client gets: {rejection}"));
+            let rejection =
+                if fault.random_bits[0] { Rejection::NotLeader { leader: None } } else { Rejection::OVERLOADED };
+            fault_target.log(fault.kind, format_args!("it is not executed; the client gets: {rejection}"));
             return Some(Traffic::Response(ClientResponse::Rejected { request: id.1, rejection }));
         }
         let short_timeout = timeout.filter(|timeout| *timeout <= TIMEOUT_MAX);
         let delay = short_timeout.unwrap_or(Nanos::ZERO) + WRITE_DELAY;
         self.stall(injector, id, caller, async move |stall| {
-            let seen = if short_timeout.is_some() { "times out" } else { "waits" };
+            let client_result = if short_timeout.is_some() { "times out" } else { "waits" };
             if fault.kind == Kind::LateWrite {
-                subject.log(fault.kind, format_args!("it is held back; the client {seen}"));
+                fault_target.log(fault.kind, format_args!("it is held back; the client {client_result}"));
                 stall.call.sleep(delay).await;
-                subject.log_late_write();
+                fault_target.log_late_write();
                 return stall.release(Traffic::Request(request));
             }
-            let seen = if short_timeout.is_some() { seen } else { "gets a broken connection" };
-            subject.log(fault.kind, format_args!("it is executed; the client {seen}"));
+            let client_result = if short_timeout.is_some() { client_result } else { "gets a broken connection" };
+            fault_target.log(fault.kind, format_args!("it is executed; the client {client_result}"));
             stall.release(Traffic::Request(request));
             stall.call.sleep(delay).await;
             if short_timeout.is_none() {
@@ -117,14 +124,14 @@ impl Calls {
         let id = (connection, response.key());
         match &response {
             ClientResponse::Written { revision, .. } | ClientResponse::Read { revision, .. } => {
-                injector.show(*revision)
+                injector.record_shown_revision(*revision)
             }
             ClientResponse::Events { next, payload, .. } => {
-                injector.show(Revision(next.0.saturating_sub(1)));
+                injector.record_shown_revision(Revision(next.0.saturating_sub(1)));
                 let is_stalled = injector.0.borrow().stalled.contains_key(&id);
-                if !is_stalled && let Some((subject, kind)) = injector.decide_for_events(now, payload) {
+                if !is_stalled && let Some((fault_target, kind)) = injector.decide_for_events(now, payload) {
                     self.stall(injector, id, Caller::ANONYMOUS, async move |stall| {
-                        if disturb_watch(&stall.call, &subject, kind).await {
+                        if inject_watch_fault(&stall.call, &fault_target, kind).await {
                             stall.release(Traffic::Break);
                         }
                     });
@@ -139,7 +146,8 @@ impl Calls {
         None
     }
 
-    /// Stalls a request or watch until `fault` returns. Nothing passes at once.
+    /// Stalls a request or watch until `fault` returns, and then releases its responses. Always returns `None`, because
+    /// there is no traffic to deliver now.
     fn stall(
         &mut self,
         injector: &Injector,
@@ -160,7 +168,7 @@ impl Calls {
     }
 }
 
-/// `None` for an operation that gets no faults, such as one about users.
+/// The first key of an operation. `None` for an operation that gets no faults, such as user management.
 fn first_key(operation: Operation<'_>) -> Option<&[u8]> {
     match operation {
         Operation::Range(range) => Some(range.keys.first()),
@@ -170,8 +178,10 @@ fn first_key(operation: Operation<'_>) -> Option<&[u8]> {
         Operation::Grant { .. } | Operation::Revoke { .. } => Some(&[]),
         Operation::If { compares, then, .. } => match compares.into_iter().next().flatten() {
             Some(compare) => Some(compare.keys.first()),
-            // The nesting has not been checked yet.
-            None => then.into_iter().next()?.filter(|it| !matches!(it, Operation::If { .. })).and_then(first_key),
+            // The nesting depth has not been validated yet, so do not recurse into a nested `If`.
+            None => {
+                then.into_iter().next()?.filter(|nested| !matches!(nested, Operation::If { .. })).and_then(first_key)
+            }
         },
         _ => None,
     }

@@ -1,4 +1,5 @@
-//! A [`RamCluster`] with gateways and clients. Each message and each sync takes a fixed time, and computing takes none.
+//! A [`RamCluster`] with gateways and clients. Each message and each sync takes a fixed time, and computation takes no
+//! time.
 
 use crate::{Gateway, Limits, MemberStatus, PasswordJob, PasswordResult, client as etcd};
 use bytes::Bytes;
@@ -21,9 +22,9 @@ const WAIT_MAX: Nanos = Nanos::secs(1000);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Delays {
-    /// One way between a client and its member.
+    /// The one-way delay between a client and its member.
     pub client: Nanos,
-    /// One way between two members.
+    /// The one-way delay between two members.
     pub member: Nanos,
     pub sync: Nanos,
 }
@@ -37,7 +38,7 @@ enum Event {
     Native(ConnectionId, ClientInput),
 }
 
-/// The responses that are still to be passed on.
+/// The responses of the nodes that have not been delivered yet.
 #[derive(Default)]
 struct Responses(Vec<(NodeId, ConnectionId, ClientResponse)>);
 
@@ -69,7 +70,7 @@ pub struct Cluster {
     native_clients: BTreeMap<ConnectionId, NativeClient>,
     has_logged_in: bool,
     last_id: u64,
-    /// The disk operations of all members.
+    /// The number of disk operations of all members.
     pub syncs: u64,
 }
 
@@ -77,7 +78,7 @@ impl Cluster {
     pub fn start(configuration: Configuration, mut options: Options, delays: Delays) -> Self {
         let address = |id: &NodeId| (*id, Addresses { client: Some(id.to_string()), ..Addresses::default() });
         options.addresses = configuration.members().iter().map(address).collect();
-        // Saves memory. No test fills a segment.
+        // Small segments save memory. No test fills a segment.
         options.journal.segment_bytes = 2 << 20;
         options.journal.segment_records = 4096;
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), Responses::default());
@@ -85,8 +86,17 @@ impl Cluster {
         ram.defers_end_of_iteration = true;
         ram.start_all();
         let gateways = ram.ids().iter().map(|id| Gateway::new("http", Limits::default(), id.0.into())).collect();
-        let (events, etcd_clients, native_clients, has_logged_in, last_id, syncs) = Default::default();
-        Self { delays, events, ram, gateways, etcd_clients, native_clients, has_logged_in, last_id, syncs }
+        Self {
+            delays,
+            events: BTreeMap::new(),
+            ram,
+            gateways,
+            etcd_clients: BTreeMap::new(),
+            native_clients: BTreeMap::new(),
+            has_logged_in: false,
+            last_id: 0,
+            syncs: 0,
+        }
     }
 
     pub fn now(&self) -> Time {
@@ -110,7 +120,7 @@ impl Cluster {
         connection
     }
 
-    /// The client has the certificate of `root`.
+    /// Connects a native client, which acts as if it had the certificate of `root`.
     pub fn connect_native(&mut self, member: NodeId) -> ConnectionId {
         let connection = ConnectionId(self.next_id());
         let state = client::Client::new(vec![member.to_string()], ClientOptions::default(), connection.0, self.ram.now);
@@ -167,8 +177,8 @@ impl Cluster {
         }
     }
 
-    pub fn run_for(&mut self, span: Nanos) {
-        let end = self.ram.now + span;
+    pub fn run_for(&mut self, duration: Nanos) {
+        let end = self.ram.now + duration;
         while self.ram.now < end {
             self.advance(end);
         }
@@ -178,15 +188,15 @@ impl Cluster {
         &mut self.gateways[usize::from(id.0)]
     }
 
-    fn schedule(&mut self, after: Nanos, event: Event) {
-        self.events.entry(self.ram.now + after).or_default().push(event);
+    fn schedule(&mut self, delay: Nanos, event: Event) {
+        self.events.entry(self.ram.now + delay).or_default().push(event);
     }
 
     /// Processes the next events and deadlines, but none after `end`.
     fn advance(&mut self, end: Time) {
         self.schedule_outputs();
         for (connection, (member, client)) in &mut self.etcd_clients {
-            // A lost connection shows in the results of its calls.
+            // The error is ignored, because a lost connection shows in the results of its calls.
             let _ = client.advance();
             let bytes = client.take_output();
             if !bytes.is_empty() {
@@ -209,7 +219,7 @@ impl Cluster {
                 self.ram.step(id, Input::Wake);
             }
         }
-        if let Some((&connection, _)) = self.native_clients.iter().find(|(_, it)| is_due(it.state.deadline())) {
+        if let Some((&connection, _)) = self.native_clients.iter().find(|(_, client)| is_due(client.state.deadline())) {
             self.step_native(connection, ClientInput::Wake);
         }
     }
@@ -275,7 +285,10 @@ impl Cluster {
         gateway.take_inputs(&mut inputs);
         let logins = gateway.take_logins().into_iter();
         let logins = logins.filter_map(|(_, caller)| caller.ok()?.borrowed().user().map(|_| Event::LoggedIn));
-        let responses = gateway.take_unsent().into_iter().map(|to| Event::Etcd(to, gateway.take_output(to)));
+        let responses = gateway
+            .take_unsent()
+            .into_iter()
+            .map(|connection| Event::Etcd(connection, gateway.take_output(connection)));
         for event in logins.chain(responses).collect::<Vec<_>>() {
             self.schedule(self.delays.client, event);
         }

@@ -1,4 +1,4 @@
-//! The operations of the table, by etcd's protocol.
+//! Performs the operations of the table of costs with etcd's protocol.
 
 use super::{Cluster, Kind, PASSWORD, PAUSE, Protocol, SETUP, TTL, check_time_left};
 use crate::{
@@ -131,7 +131,8 @@ fn next_reply<R: Message + Default>(call: &mut ClientCall, cluster: &mut Cluster
     reply.unwrap().expect("a call has a reply")
 }
 
-/// The other tests of elections have a fake node, which ignores the credit of a watch.
+/// This test is here because it needs a real node. The other tests of elections use a fake node, which ignores the
+/// credit of a watch.
 #[test]
 fn an_observer_gets_values_that_exceed_the_credit_of_its_watch() {
     let cluster = &mut SETUP.start(Kind::Put);

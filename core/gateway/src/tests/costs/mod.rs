@@ -1,7 +1,7 @@
-//! Holds each operation to the table of costs (`docs/reference/benchmarks.md`).
+//! Checks the latency of each operation against the table of costs (`docs/reference/benchmarks.md`).
 //!
-//! The members have default settings and no faults. The latency of an operation must be the sum of its row, so a wait
-//! for any timer shows.
+//! The members have default settings and no faults. The latency of an operation must be the sum of the delays in its
+//! row, so the tests fail if an operation waits for any timer.
 
 mod cluster;
 mod etcd;
@@ -13,11 +13,12 @@ use etcd::Etcd;
 use iosdb_core::{Configuration, ConfigurationSpec, Lease, Nanos, NodeId, Options, Time, message::ReadMode};
 use native::Native;
 
-/// Added to the pause before each repetition, so that the operation meets the timers at different moments.
+/// Added to the pause before each repetition, so that the operation starts at different points of the timers' periods.
 const PHASES: [Nanos; 3] = [Nanos::micros(7100), Nanos::micros(123_400), Nanos::micros(238_900)];
-/// A sync may wait for one that is in progress, and its batch for a client that was just answered.
+/// An operation may take this many extra syncs: its sync may wait for one that is in progress, and its batch may wait
+/// for the next request of a client that has just received a reply.
 const EXTRA_SYNCS_MAX: u64 = 2;
-/// Long enough for an operation to have ended at all members.
+/// Long enough for an operation to finish at all members.
 const PAUSE: Nanos = Nanos::millis(300);
 const TTL: Nanos = Nanos::secs(7 * 24 * 3600);
 const PASSWORD: &str = "secret";
@@ -39,8 +40,8 @@ enum Kind {
     Login,
 }
 
-/// What an operation waits for, one after the other: messages between client and member, messages between members, and
-/// syncs.
+/// The sequential delays of an operation: the number of messages between client and member, of messages between
+/// members, and of syncs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Cost(u64, u64, u64);
 
@@ -54,7 +55,7 @@ const LEASE_READ: Costs = [Cost(2, 0, 0), Cost(2, 2, 0), Cost(2, 2, 0)];
 const LOCAL: Costs = [Cost(2, 0, 0); 3];
 const WRITE_AND_READ: Costs = [Cost(2, 4, 1), Cost(2, 6, 1), Cost(2, 8, 1)];
 
-/// An operation, its name, and its costs by the native protocol and by etcd's.
+/// An operation, its name, and its costs with the native protocol and with etcd's protocol.
 struct Row(Kind, &'static str, Costs, Option<Costs>);
 
 const TABLE: [Row; 15] = [
@@ -93,14 +94,14 @@ struct Setup {
     delays: Delays,
 }
 
-/// The digits of a latency show its three parts.
+/// The delays have different magnitudes, so that the digits of a latency show how many of each it contains.
 const DELAYS: Delays = Delays { client: Nanos::micros(100), member: Nanos::millis(10), sync: Nanos::micros(1) };
 const SETUP: Setup = Setup { members: 3, has_users: false, heartbeat_factor: 100, delays: DELAYS };
 
 impl Setup {
     fn start(&self, kind: Kind) -> Cluster {
         let mut options = Options { participant_read: kind == Kind::Read(ReadMode::Participant), ..Options::default() };
-        // This driver would count the reads of the scrubber as syncs.
+        // Disable the scrubber, because this driver would count its reads as syncs.
         options.scrub_pause = Nanos::ZERO;
         options.heartbeat = options.heartbeat.times(self.heartbeat_factor);
         options.election_timeout = options.election_timeout.times(self.heartbeat_factor);
@@ -136,7 +137,7 @@ impl Setup {
             }
             let Delays { client, member, sync } = self.delays;
             let expected = client.times(cost.0) + member.times(cost.1) + sync.times(cost.2);
-            // A quorum read waits for a tick that has just been proposed.
+            // A quorum read may have to wait for the sync of a tick that has just been proposed.
             let tick = u64::from(kind == Kind::Read(ReadMode::Participant));
             let limit = expected + sync.times(EXTRA_SYNCS_MAX * cost.2 + tick);
             assert!(
@@ -149,9 +150,9 @@ impl Setup {
 }
 
 /// Checks the remaining time of a lease that was granted `age` ago. etcd's protocol has whole seconds.
-fn check_time_left(left: Nanos, age: Nanos) {
-    let is_right = (left + age).0.abs_diff(TTL.0) < (Nanos::secs(1) + PAUSE).0;
-    assert!(is_right, "a lease of {TTL} has {left} left after {age}");
+fn check_time_left(remaining: Nanos, age: Nanos) {
+    let is_accurate = (remaining + age).0.abs_diff(TTL.0) < (Nanos::secs(1) + PAUSE).0;
+    assert!(is_accurate, "a lease of {TTL} has {remaining} left after {age}");
 }
 
 #[test]
@@ -200,7 +201,7 @@ fn idle_cluster_with_clients_and_leases_rarely_writes_and_knows_the_time() {
         native.perform(cluster, Kind::TimeToLive);
         etcd.perform(cluster, Kind::TimeToLive);
     }
-    // A tick every five minutes, and its seal.
+    // Each member syncs twice every five minutes: once for a tick, and once for its seal.
     assert_eq!(cluster.syncs / 3, 24, "syncs of a member in an hour");
 }
 
@@ -211,9 +212,10 @@ fn new_cluster_waits_for_no_election_timeout() {
     assert!(cluster.now() < Time::ZERO + DELAYS.member.times(10), "the first election is late");
 }
 
-/// The other tests of members have a fake node. The last member is only announced here.
+/// This test is here because it needs real nodes: the other membership tests use a fake node. The fourth member is only
+/// added with `MemberAdd`, and never starts.
 #[test]
-fn a_member_is_moved_through_any_other_and_shows_at_all() {
+fn a_peer_url_update_through_any_member_is_visible_at_all_members() {
     let cluster = &mut Setup { heartbeat_factor: 1, ..SETUP }.start(Kind::Put);
     cluster.leader();
     let clients = [0, 1, 2].map(|id| Etcd::connect(cluster, NodeId(id), false));

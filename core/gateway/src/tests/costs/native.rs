@@ -1,4 +1,4 @@
-//! The operations of the table, by the native protocol.
+//! Performs the operations of the table of costs with the native protocol.
 
 use super::{Cluster, Kind, PASSWORD, PAUSE, Protocol, TTL, check_time_left};
 use bytes::Bytes;
@@ -133,22 +133,22 @@ impl Native {
         self.put(cluster, key.as_bytes());
         let acquire_deadline = cluster.now() + PAUSE.times(100);
         let options = LockRequestOptions { target: Some(Target::lock(name)), ttl: TTL, acquire_deadline };
-        let claim = &mut LockRequest::new(options, cluster.next_id());
-        assert!(matches!(waiter.next_report(cluster, claim), Report::Waiting { .. }), "nobody waits");
+        let lock_request = &mut LockRequest::new(options, cluster.next_id());
+        assert!(matches!(waiter.next_report(cluster, lock_request), Report::Waiting { .. }), "nobody waits");
         cluster.run_for(PAUSE);
         let start = cluster.now();
         self.call(cluster, WRITE, Operation::delete(key.as_bytes()));
-        assert!(matches!(waiter.next_report(cluster, claim), Report::Held(_)), "the waiter gets no lock");
+        assert!(matches!(waiter.next_report(cluster, lock_request), Report::Held(_)), "the waiter gets no lock");
         start
     }
 
-    /// No timer of the claim fires.
-    fn next_report(&self, cluster: &mut Cluster, claim: &mut LockRequest) -> Report {
+    /// Runs a lock request until it produces a report. Its timers never fire.
+    fn next_report(&self, cluster: &mut Cluster, lock_request: &mut LockRequest) -> Report {
         let mut input = RecipeInput::Wake;
         let mut outputs = Vec::new();
         let mut report = None;
         loop {
-            claim.step(cluster.now(), input, &mut outputs);
+            lock_request.step(cluster.now(), input, &mut outputs);
             let mut step = |input| cluster.step_native(self.connection, input);
             outputs.drain(..).for_each(|output| match output {
                 RecipeOutput::Submit { request, execution_mode, payload, .. } => {
