@@ -30,13 +30,13 @@ impl StateMachine for Sum {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let ids = [0, 1, 2].map(NodeId);
-    let draft = ConfigurationSpec { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
-    let configuration = Configuration::new(draft)?;
+    let spec = ConfigurationSpec { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
+    let configuration = Configuration::new(spec)?;
     let mut now = Time::ZERO;
     let mut members = Vec::new();
     let mut inputs = VecDeque::new();
     for id in ids {
-        // A real driver takes the nonce and the seed from a source of random numbers.
+        // A real driver takes the id of the data directory and the seed from a source of random numbers.
         let mut disk = RamDisk::default();
         let nonce = DataDirectoryId(u128::from(id.0) + 1);
         let seed = u64::from(id.0);

@@ -1,5 +1,5 @@
-//! The leader's check that every member can execute a write. `core/node/src/configuration/binary.rs` says how it
-//! knows.
+//! The leader's check that every member can execute a write. `core/node/src/configuration/binary.rs` explains how the
+//! leader learns what each member's binary supports.
 
 use crate::{
     machine::StateMachine,
@@ -11,27 +11,28 @@ use iosdb_core::{BinaryInfo, MemberBinaries, NodeSet};
 
 const UPGRADE_FIRST: &str = "Run the new program at all members and learners first, or remove those that are gone";
 
-/// `version` is that of the cluster.
+/// Fails if some member could not execute `request`. `version` is the version of the cluster.
 pub(crate) fn admit<M: StateMachine>(request: &[u8], version: u32, binaries: &MemberBinaries) -> Result<(), String> {
     if let Some((required, command)) = split_command::<M>(request) {
         check_version(required, version)?;
         check_names(command, version, binaries)?;
     }
     match decode_checked::<M>(request)? {
-        // The program of the client may be older, and know of no such need.
+        // Check the version again, because an older client may not know which version the command needs.
         Request::Command(command) => check_version(M::required_version(&command), version),
         Request::Raise(wanted) if wanted > version => {
-            let old = members(binaries, |program| program.is_none_or(|it| it.version < wanted));
+            let old = members_matching(binaries, |binary| binary.is_none_or(|info| info.version < wanted));
             if old.is_empty() { Ok(()) } else { Err(format!("version {wanted} is missing at {old}. {UPGRADE_FIRST}")) }
         }
         _ => Ok(()),
     }
 }
 
+/// Decodes a request. If a command without a required version does not decode, the error suggests an upgrade.
 pub(crate) fn decode_checked<M: StateMachine>(request: &[u8]) -> Result<Request<M>, String> {
-    Request::decode(request).map_err(|why| match split_command::<M>(request) {
-        Some((..=1, _)) => format!("{why}. Is the command new? {UPGRADE_FIRST}"),
-        _ => why.0,
+    Request::decode(request).map_err(|error| match split_command::<M>(request) {
+        Some((..=1, _)) => format!("{error}. Is the command new? {UPGRADE_FIRST}"),
+        _ => error.0,
     })
 }
 
@@ -45,16 +46,21 @@ fn check_version(required: u32, version: u32) -> Result<(), String> {
     ))
 }
 
-/// A member that was never heard blocks nothing, because it would block everything. Nor does one that the others
-/// refuse for its version.
+/// Fails if `command` uses a variant or field that some members know and others lack.
+///
+/// A member whose binary is unknown is ignored, because it would otherwise block every command. So is a member whose
+/// binary is older than the cluster's version, because the others reject it anyway.
 fn check_names(command: &[u8], version: u32, binaries: &MemberBinaries) -> Result<(), String> {
     let known = || binaries.values().flatten();
-    let lacking =
-        |name| members(binaries, |it| it.is_some_and(|it| it.version >= version && !it.names.contains(&name)));
-    if known().zip(known().skip(1)).all(|(one, next)| one == next) {
+    let lacking = |name| {
+        members_matching(binaries, |binary| {
+            binary.is_some_and(|info| info.version >= version && !info.names.contains(&name))
+        })
+    };
+    if known().zip(known().skip(1)).all(|(info, next)| info == next) {
         return Ok(());
     }
-    match find_name(command, |name| known().any(|it| it.names.contains(&name)) && !lacking(name).is_empty()) {
+    match find_name(command, |name| known().any(|info| info.names.contains(&name)) && !lacking(name).is_empty()) {
         Some((text, name)) => {
             Err(format!("`{}` is missing at {}. {UPGRADE_FIRST}", String::from_utf8_lossy(text), lacking(name)))
         }
@@ -62,6 +68,6 @@ fn check_names(command: &[u8], version: u32, binaries: &MemberBinaries) -> Resul
     }
 }
 
-fn members(binaries: &MemberBinaries, matches: impl Fn(Option<&BinaryInfo>) -> bool) -> NodeSet {
-    binaries.iter().filter(|(_, program)| matches(**program)).map(|(id, _)| *id).collect()
+fn members_matching(binaries: &MemberBinaries, matches: impl Fn(Option<&BinaryInfo>) -> bool) -> NodeSet {
+    binaries.iter().filter(|(_, binary)| matches(**binary)).map(|(id, _)| *id).collect()
 }

@@ -1,4 +1,5 @@
-//! Values as CBOR. It stores the names of fields and variants, so a changed type is an error and not another value.
+//! Encodes values as CBOR. CBOR stores the names of fields and variants, so data of a changed type causes an error
+//! instead of being decoded as a different value.
 
 use crate::nested_options;
 use alloc::{
@@ -21,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The text of an error may quote its input, so it is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 300;
 
+// The first bytes of three CBOR items (RFC 8949, section 3.3). `BREAK` closes a container of indefinite length.
 const FALSE: u8 = 0xf4;
 const NULL: u8 = 0xf6;
 const BREAK: u8 = 0xff;
@@ -28,9 +30,16 @@ const BREAK: u8 = 0xff;
 /// Why a value cannot be encoded, or bytes do not fit a type.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct CodecError(pub String);
+pub struct CodecError(
+    /// A description of the problem.
+    pub String,
+);
 
-/// Appends `value` to `bytes`. After an error, `bytes` is empty.
+/// Appends the CBOR encoding of `value` to `bytes`.
+///
+/// # Errors
+/// Fails if `value` contains a `Some(None)`, which CBOR cannot distinguish from `None`, or if its `Serialize` fails.
+/// After an error, `bytes` is empty.
 pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = core::mem::take(bytes);
     nested_options::reject(value).map_err(|error| CodecError(error.to_string()))?;
@@ -38,34 +47,38 @@ pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecEr
     Ok(())
 }
 
-/// Fails unless `T` takes all of the data. By itself, serde would silently drop a field that `T` lacks. Only
-/// an empty one is dropped: `None`, zero, false, or an empty string or collection. So an older program can read a type
-/// with an added field, until that field is used.
+/// Decodes a value that [`encode`] has written.
 ///
-/// Like [`encode`], this has no limit on nesting, because a state that was saved must load. It is not for bytes from
-/// strangers.
+/// Like [`encode`], this function has no limit on nesting, because every state that was saved must load. So do not use
+/// it for untrusted input, which could overflow the stack.
+///
+/// # Errors
+/// Fails if `bytes` is not a value of type `T`, or holds data that `T` would lose. By itself, serde would silently drop
+/// a field that `T` lacks. Here only an empty field may be dropped: `None`, zero, false, or an empty string or
+/// collection. So an older binary can read a type with an added field, until that field is used.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_nested(bytes, usize::MAX)
 }
 
-/// Like [`decode`], but refuses a value with more than `levels` levels, which could overflow the stack.
+/// Like [`decode`], but rejects a value that is nested more than `levels` deep, which could overflow the stack.
 pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], levels: usize) -> Result<T, CodecError> {
     let mut input = Deserializer::new(Reader { bytes, levels });
-    let why = match T::deserialize(&mut input) {
-        Err(DecodeError::Custom(why)) => why.into(),
-        Err(DecodeError::Core(why)) => format!("the data is of another type ({why})"),
+    let reason = match T::deserialize(&mut input) {
+        Err(DecodeError::Custom(message)) => message.into(),
+        Err(DecodeError::Core(error)) => format!("the data is of another type ({error})"),
         Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
         Ok(value) => match dropped_field(bytes, &value)? {
             None => return Ok(value),
             Some(name) => format!("unknown field `{name}`"),
         },
     };
-    Err(CodecError(why.chars().take(ERROR_CHARS_MAX).collect()))
+    Err(CodecError(reason.chars().take(ERROR_CHARS_MAX).collect()))
 }
 
-/// The library's reader has a fixed limit on nesting.
+/// A reader with a configurable limit on nesting. The limit of cbor4ii's own reader is fixed.
 struct Reader<'b> {
     bytes: &'b [u8],
+    /// How many more levels of nesting may be entered.
     levels: usize,
 }
 
@@ -89,19 +102,22 @@ impl<'b> Read<'b> for Reader<'b> {
     }
 }
 
-/// The first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would save that
-/// work, but it cannot read a map whose keys are tuples or structs.
+/// Returns the first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would
+/// avoid the second encoding, but it cannot read a map whose keys are tuples or structs.
 fn dropped_field(bytes: &[u8], value: &impl Serialize) -> Result<Option<String>, CodecError> {
-    let mut kept = Vec::with_capacity(bytes.len());
-    encode(value, &mut kept)?;
-    if kept == bytes {
+    let mut reencoded = Vec::with_capacity(bytes.len());
+    encode(value, &mut reencoded)?;
+    if reencoded == bytes {
         return Ok(None);
     }
     let mut counts = BTreeMap::<&[u8], usize>::new();
-    let filled = |bytes| texts(bytes).filter(|text| text.content == Content::Other && !text.bytes.is_empty());
-    filled(&kept).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
-    let mut is_kept = |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
-    Ok(filled(bytes).find(|text| !is_kept(text.bytes)).map(|text| String::from_utf8_lossy(text.bytes).into()))
+    let non_empty_texts = |bytes| texts(bytes).filter(|text| text.content == Content::Other && !text.bytes.is_empty());
+    non_empty_texts(&reencoded).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
+    let mut take_occurrence =
+        |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
+    Ok(non_empty_texts(bytes)
+        .find(|text| !take_occurrence(text.bytes))
+        .map(|text| String::from_utf8_lossy(text.bytes).into()))
 }
 
 /// A text string in CBOR: the name of a field or a variant, or a value.
@@ -109,11 +125,12 @@ pub(crate) struct Text<'b> {
     pub bytes: &'b [u8],
     /// A hash of this text, and of the keys that lead to it.
     pub path: u64,
-    /// What follows a key.
+    /// For a map key, the kind of value that follows it. For any other text, [`Content::Other`].
     pub content: Content,
 }
 
-/// The first two are *empty*. Nearly every `Default` is, so a field with such a value is no data.
+/// The kind of a field's value. `Null` and `Zero` are called *empty*. Nearly every `Default` is empty, so a field with
+/// such a value counts as holding no data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     Null,
@@ -130,11 +147,13 @@ pub(crate) fn extend_path(path: u64, key: &[u8]) -> u64 {
 struct Container {
     path: u64,
     is_map: bool,
-    /// Counts keys and values. Without a length, it never runs out.
+    /// The number of items left, counting keys and values separately. For an indefinite length, it is too large to run
+    /// out.
     left: u64,
 }
 
-/// All text strings in CBOR (RFC 8949, section 3). Invalid bytes end them, or yield nonsense.
+/// Iterates over all text strings in CBOR data (RFC 8949, section 3). On invalid data, the iterator stops early or
+/// yields meaningless items.
 pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
     let mut open = Vec::<Container>::new();
     let mut key_path = None;
@@ -168,12 +187,16 @@ pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
     items.flatten()
 }
 
-/// The first byte of an item, and its number or length. An indefinite length is the largest.
+/// Consumes the head of an item. Returns its first byte, and its number or length, which is `u64::MAX` for an
+/// indefinite length.
+///
+/// The low five bits of the first byte hold a value below 24 directly. The values 24 to 27 mean that it follows in 1,
+/// 2, 4 or 8 bytes.
 fn take_head(bytes: &mut &[u8]) -> Option<(u8, u64)> {
     let head = *bytes.split_off_first()?;
     let argument = match head & 31 {
         small @ ..24 => u64::from(small),
-        size @ 24..28 => bytes.split_off(..1 << (size - 24))?.iter().fold(0, |sum, it| sum << 8 | u64::from(*it)),
+        size @ 24..28 => bytes.split_off(..1 << (size - 24))?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
         _ => u64::MAX,
     };
     Some((head, argument))

@@ -8,64 +8,80 @@ use serde::{Serialize, de::DeserializeOwned};
 /// A state that every member of a cluster holds. A new cluster begins with its `Default`.
 ///
 /// The methods must be deterministic: no clock, no random numbers, no I/O, and no `HashMap`. They must not panic,
-/// because every member would. An error is a reply like any other.
+/// because every member would panic at the same command. Report an error as part of the reply instead.
 pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
-    /// Data directories, backups and peers with another name are refused. It has 1 to 64 bytes.
+    /// The name of the service, 1 to 64 bytes long. Data directories, backups and peers with another name are rejected.
     const NAME: &str;
-    /// The newest version that this program knows. A cluster begins with version 1, and keeps its
+    /// The newest version of the type that this binary supports. A cluster begins with version 1, and keeps its
     /// [version](Context::version) until that is raised. So `apply` must keep the rules of all earlier versions.
     const VERSION: u32 = 1;
+    /// A request that changes the state. Its encoding may have at most [`REQUEST_MAX`](crate::REQUEST_MAX) bytes.
     type Command: Serialize + DeserializeOwned;
+    /// The reply to a command. Its encoding may have at most [`REPLY_MAX`](crate::REPLY_MAX) bytes.
     type Reply: Serialize + DeserializeOwned;
+    /// A request that only reads the state. It has the same size limit as a command.
     type Query: Serialize + DeserializeOwned;
-    /// The reply to a query.
+    /// The reply to a query. It has the same size limit as the reply to a command.
     type QueryReply: Serialize + DeserializeOwned;
 
-    /// Every member executes every command, in the same order.
+    /// Executes a command. Every member executes every command, in the same order.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
-    /// One member answers, from a state that includes every acknowledged command.
+    /// Executes a query. Only one member does so, on a state that includes every acknowledged command.
     fn query(&self, query: Self::Query) -> Self::QueryReply;
 
-    /// The log time at which [`StateMachine::expire`] is due. It is asked after every change, so it should be quick.
+    /// The log time at which [`StateMachine::expire`] is due, or `None` (the default) if nothing can expire. It is
+    /// called after every change, so it should be fast.
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// Every member calls this at the same place in the log, as soon as log time has reached the deadline. So no
-    /// command sees a state that is overdue. It must handle all that is due: if the deadline has still passed
-    /// afterwards, the next call comes only a second later.
+    /// Handles timeouts. Every member calls this at the same position in the log, as soon as log time has reached the
+    /// deadline. So no command sees a state that is overdue.
+    ///
+    /// The method must handle everything that is due. If the deadline is still in the past afterwards, the next call
+    /// comes only a second later.
     fn expire(&mut self, _context: &Context) {}
 
-    /// About how many bytes of memory the state needs. It is asked after every change. While it is above the quota of
-    /// the cluster, commands that [may grow](StateMachine::may_grow) the state are refused before they reach the log.
+    /// An estimate of the memory that the state needs, in bytes. It is called after every change. While it is above the
+    /// quota of the cluster, commands that [may grow](StateMachine::may_grow) the state are rejected before they reach
+    /// the log. The default is 0, so no command is rejected.
     fn size(&self) -> u64 {
         0
     }
 
+    /// Whether `command` may increase the [size](StateMachine::size) of the state. The default is `true`. Return
+    /// `false` for commands that free memory, so that they are still accepted while the state is above its quota.
     fn may_grow(_command: &Self::Command) -> bool {
         true
     }
 
-    /// The leader refuses `command` until the cluster has this version.
+    /// The [version](StateMachine::VERSION) that `command` needs. The leader rejects the command until the cluster has
+    /// this version. The default is 1.
     fn required_version(_command: &Self::Command) -> u32 {
         1
     }
 
     /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.
-    /// The member serves requests between two parts.
+    /// The member serves requests between two parts. By default, the whole state is one part.
+    ///
+    /// # Errors
+    /// Return an error if the state cannot be encoded. The member then stops, and keeps its files.
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
         encode(self, part).map(|()| Saved::All)
     }
 
     /// Reads a part that [`StateMachine::save`] has written. `self` begins as the `Default`, and gets the parts in
     /// order.
+    ///
+    /// # Errors
+    /// Return an error if `part` does not fit the type. The member then stops, and keeps its files.
     fn load(&mut self, part: &[u8]) -> Result<(), CodecError> {
         decode(part).map(|state| *self = state)
     }
 
-    /// Members compare a hash of all commands and replies. This value is added to it after each change, so a state
-    /// that keeps a running checksum is compared too.
+    /// An optional checksum of the state. To detect divergence, members compare a hash of all commands and replies.
+    /// This value is added to that hash after each change, so a state that keeps a running checksum is compared too.
     fn checksum(&self) -> u64 {
         0
     }
@@ -74,10 +90,10 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
 /// Where in the log a command is executed. It is the same at every member, and in every replay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Context {
-    /// Log time: how long the cluster has worked. It is no time of day. It never goes back, and it stands still while
-    /// there is no leader with a quorum.
+    /// Log time: how long the cluster has been working, in nanoseconds. It is not a time of day. It never goes back,
+    /// and it stands still while there is no leader with a quorum.
     pub time: Time,
-    /// It never goes back. The commands of one batch share it.
+    /// The index in the log. It never goes back, and the commands of one batch share it.
     pub index: Index,
     /// The version of the type that the cluster runs.
     pub version: u32,
@@ -86,6 +102,8 @@ pub struct Context {
 /// Whether a snapshot is complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Saved {
+    /// More parts follow, so [`StateMachine::save`] is called again.
     Partly,
+    /// This was the last part.
     All,
 }

@@ -1,11 +1,11 @@
-//! The names of the variants and fields in a command. Members announce those of their type, and the leader looks for
-//! those of a command, so that no member gets one that it cannot read.
+//! Finds the names of the variants and fields in a command. Each member announces the names that its command type has.
+//! The leader checks the names in a command against them, so that no member gets a command that it cannot decode.
 //!
-//! A name is a hash of its path, such as `Push`, `priority`. So a string in a command is not mistaken for a variant. A
-//! field needs no name while it is [empty](Content), because a program that lacks it drops it.
+//! A name is represented by a hash of its path, such as `Push`, `priority`. So a string in a command is not mistaken
+//! for a variant. A field is not checked while it is [empty](Content), because a binary that lacks the field drops it.
 //!
-//! A type does not show the names inside a map, after the first struct or enum of a tuple, deep inside itself, or
-//! behind serde's `tag`, `untagged` and `flatten`.
+//! Some names of a type cannot be discovered: those inside a map, after the first struct or enum of a tuple, deep
+//! inside a recursive type, or behind serde's `tag`, `untagged` and `flatten`.
 
 use crate::codec::{Content, extend_path, texts};
 use alloc::{
@@ -21,7 +21,8 @@ use serde::de::{
 
 /// How often the search enters a type that contains itself, as a command that holds a list of commands does.
 const REPETITIONS_MAX: usize = 3;
-/// Ends the search in a type that contains itself without a name in between.
+/// The limit for nested options, newtypes and sequences. It stops the search in a type that contains itself without a
+/// field or variant name in between.
 const WRAPPERS_MAX: u8 = 32;
 
 type Names = &'static [&'static str];
@@ -30,33 +31,34 @@ fn name(path: u64, content: Content) -> u64 {
     path ^ content as u64
 }
 
-/// The first text in `command` whose name `is_missing`.
+/// Returns the first text in `command` for whose name `is_missing` is true, together with that name.
 pub(crate) fn find_name(command: &[u8], is_missing: impl Fn(u64) -> bool) -> Option<(&[u8], u64)> {
     texts(command).map(|text| (text.bytes, name(text.path, text.content))).find(|(_, name)| is_missing(*name))
 }
 
-/// Serde tells the names of one struct or enum to a deserializer that reaches it. So `T` is read once for each name.
-/// If there are too many, the outermost are kept.
+/// Returns the names of all variants and fields in `T`. Serde reveals the names of a struct or enum only to a
+/// deserializer that reaches it, so `T` is deserialized once for each name. If there are too many names, the outermost
+/// are kept.
 pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
-    let mut all = Vec::new();
+    let mut hashes = Vec::new();
     let mut queue = VecDeque::from([(0, Vec::new(), Vec::<Names>::new())]);
-    while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| all.len() < BinaryInfo::NAMES_MAX) {
+    while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| hashes.len() < BinaryInfo::NAMES_MAX) {
         let found = Cell::default();
         _ = T::deserialize(Probe { route: &route, wrappers: 0, found: &found });
         let Found { is_option, is_enum, names } = found.get();
-        all.extend(is_option.then_some(name(path, Content::Zero)));
+        hashes.extend(is_option.then_some(name(path, Content::Zero)));
         let contents = if is_enum { &[Content::Other, Content::Zero, Content::Null][..] } else { &[Content::Other] };
         let repetitions = outer_types.iter().filter(|outer| **outer == names).count();
         for inner in names.iter().filter(|_| repetitions < REPETITIONS_MAX) {
             let path = extend_path(path, inner.as_bytes());
-            all.extend(contents.iter().map(|content| name(path, *content)));
+            hashes.extend(contents.iter().map(|content| name(path, *content)));
             queue.push_back((path, [&route[..], &[*inner]].concat(), [&outer_types[..], &[names]].concat()));
         }
     }
-    all.into_iter().take(BinaryInfo::NAMES_MAX).collect()
+    hashes.into_iter().take(BinaryInfo::NAMES_MAX).collect()
 }
 
-/// The type at the end of a route.
+/// Describes the type at the end of a route. A route is the list of field and variant names that leads to a type.
 #[derive(Clone, Copy, Default)]
 struct Found {
     is_option: bool,
@@ -64,7 +66,7 @@ struct Found {
     names: Names,
 }
 
-/// Pretends to be a value with the variants and fields of `route`.
+/// A deserializer that pretends to hold a value with the variants and fields of `route`.
 #[derive(Clone, Copy)]
 struct Probe<'a> {
     route: &'a [&'static str],
@@ -73,7 +75,8 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    /// Follows the route into a struct or an enum. At its end, notes the names, and stops the deserialization.
+    /// Follows the route into a struct or an enum. At the end of the route, records the names and aborts the
+    /// deserialization with an error.
     fn enter(self, names: Names, is_enum: bool) -> Result<(&'static str, Self), Error> {
         let Some((name, route)) = self.route.split_first() else {
             self.found.set(Found { is_enum, names, ..self.found.get() });

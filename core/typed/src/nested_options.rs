@@ -1,4 +1,5 @@
-//! Finds a `Some(None)`. CBOR stores it as `None`, so a member that has read it would differ from one that has not.
+//! Detects a `Some(None)` in a value. CBOR stores it as `None`, so a member that has decoded the value would differ
+//! from one that still has the original.
 
 use serde::{
     Serialize, Serializer,
@@ -6,16 +7,18 @@ use serde::{
     ser::{self, Error as _},
 };
 
+/// Fails if `value` contains a `Some(None)`.
 pub(crate) fn reject(value: &impl Serialize) -> Result<(), Error> {
     value.serialize(OUTSIDE)
 }
 
-/// Visits a value, and writes nothing.
+/// A serializer that visits a value and writes nothing.
 #[derive(Clone, Copy)]
 struct Visit {
     is_in_some: bool,
 }
 
+/// The visitor for a value that is not directly inside a `Some`.
 const OUTSIDE: Visit = Visit { is_in_some: false };
 
 macro_rules! accept {
@@ -26,7 +29,8 @@ macro_rules! accept {
     };
 }
 
-/// For each trait: its name in `Serializer`, and its methods, with their parameters before the value.
+/// Implements serde's traits for compound values. Each row has a trait and its methods, with the type of the parameter
+/// that precedes the value.
 macro_rules! containers {
     ($($trait:ident $($method:ident($($type:ty)?))*;)*) => {
         $(impl ser::$trait for Visit {
@@ -90,8 +94,14 @@ impl Serializer for Visit {
         value.serialize(self)
     }
 
-    fn serialize_newtype_variant<T: Serialize + ?Sized>(self, _: Name, _: u32, _: Name, it: &T) -> Result<(), Error> {
-        it.serialize(OUTSIDE)
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: Name,
+        _: u32,
+        _: Name,
+        value: &T,
+    ) -> Result<(), Error> {
+        value.serialize(OUTSIDE)
     }
 
     fn is_human_readable(&self) -> bool {

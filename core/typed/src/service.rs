@@ -1,16 +1,17 @@
-//! Makes a [`Service`] of a [`StateMachine`].
+//! Implements [`Service`] for any [`StateMachine`].
 //!
 //! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and `pause_end`. A
-//! version above 1 comes first, so that an older program names it, and not some field that it lacks.
+//! version above 1 comes first, so that an older binary reports the version as the problem, and not an unknown field.
 //!
 //! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
 //! member whose state has a new field still agrees with the others during an upgrade.
 //!
-//! Deadlines are looked at whenever log time or the state has changed. The result depends only on the log, and what is
-//! not due at one log time does not become due at that time without a command. The leader adds empty batches until log
+//! The deadline is checked whenever log time or the state has changed. The result depends only on the log: what is not
+//! due at a given log time cannot become due at that time without a command. The leader adds empty batches until log
 //! time reaches the deadline.
 //!
-//! A watch has no keys and needs no history: its one event says that the revision has reached the watch's start.
+//! A watch has no keys and needs no history. Its only event says that the revision has reached the watch's start
+//! revision.
 
 use crate::{
     admission::{admit, decode_checked},
@@ -29,13 +30,15 @@ use iosdb_core::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The node limits the size of what it gets at once. A part of the state may have any size.
+/// A part of the state may have any size, but the node limits how much it takes at once. So parts are cut into chunks
+/// of this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The pause after a call of `expire` that has left the state overdue.
 const OVERDUE_PAUSE: Nanos = Nanos::secs(1);
 
-// No part of the store begins with these bytes, so a backup leaves nothing out.
+// The first byte of each snapshot record. No record of the key-value store begins with these bytes, so a backup omits
+// none of them.
 const CHUNK: u8 = 0xf0;
 const LAST_CHUNK: u8 = 0xf1;
 const END: u8 = 0xf2;
@@ -52,11 +55,11 @@ pub struct Typed<M> {
     revision: Revision,
     version: u32,
     hash: u64,
-    /// The state's own, which the node asks for at every step.
+    /// Caches [`StateMachine::deadline`], because the node needs it at every step.
     deadline: Option<Time>,
     /// Nothing expires before this time.
     pause_end: Time,
-    /// The state's own too.
+    /// Caches [`StateMachine::size`].
     size: u64,
     quota: u64,
     snapshot: Option<Snapshot<M>>,
@@ -71,19 +74,21 @@ pub struct Typed<M> {
 
 #[derive(Clone)]
 struct Snapshot<M> {
-    /// Until the node has got it.
+    /// The version to write first, if it is above 1. `None` once the node has taken it.
     version: Option<u32>,
-    /// `None` once the last part has been taken from it.
+    /// A clone of the state that is being saved. `None` once its last part has been taken.
     state: Option<M>,
     part: Vec<u8>,
-    /// How much of `part` the node has got.
+    /// How many bytes of `part` the node has taken.
     offset: usize,
+    /// The total size of the parts so far.
     bytes: u64,
+    /// The contents of the last record: the revision, the hash and `pause_end`.
     end: [u64; 3],
 }
 
 impl<M: StateMachine> Typed<M> {
-    /// `initial` is the state of a new cluster, and must be the same for all members.
+    /// Creates the service. `initial` is the state of a new cluster, and must be the same for all members.
     pub fn new(initial: M) -> Self {
         Self {
             state: initial.clone(),
@@ -104,13 +109,17 @@ impl<M: StateMachine> Typed<M> {
         }
     }
 
-    /// Passes the [failure](Typed::failure) to `report` too, for a caller that gives the service away.
+    /// Sets a callback that receives the [failure](Typed::failure). Use it if the service is moved into a node, where
+    /// you can no longer inspect it.
     #[must_use]
     pub fn on_failure(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self { on_failure: Arc::new(report), ..self }
     }
 
     /// Turns a panic in `query` into an error for its client, whose retries would otherwise stop every member.
+    ///
+    /// `catch_panic` must call the function that it is given, and return `None` if that panics. The caller provides it
+    /// because `catch_unwind` needs `std`.
     #[must_use]
     pub fn catching_panics(self, catch_panic: CatchPanic) -> Self {
         Self { catch_panic, ..self }
@@ -121,15 +130,15 @@ impl<M: StateMachine> Typed<M> {
         &self.state
     }
 
-    /// Says so if stored data does not fit `M`, or `M` cannot be saved. The node then stops with
+    /// Describes the failure if stored data does not fit `M`, or `M` cannot be saved. The node then stops with
     /// [`Fault::Memory`](iosdb_core::Fault::Memory), and keeps its files.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// What a command at this place in the log sees.
-    pub fn context(&self, at: &ApplyContext) -> Context {
-        Context { time: at.log_time, index: at.index, version: self.version }
+    /// Returns the [`Context`] of a command that is applied at this position in the log.
+    pub fn context(&self, position: &ApplyContext) -> Context {
+        Context { time: position.log_time, index: position.index, version: self.version }
     }
 
     fn raise(&mut self, version: u32) {
@@ -151,22 +160,23 @@ impl<M: StateMachine> Typed<M> {
         self.size = self.state.size();
     }
 
-    fn fail(&mut self, why: String) {
-        (self.on_failure)(self.failure.get_or_insert(why));
+    fn fail(&mut self, reason: String) {
+        (self.on_failure)(self.failure.get_or_insert(reason));
     }
 
-    fn fail_to_read(&mut self, what: fmt::Arguments<'_>) {
-        self.fail(format!("{what}. Has the type changed? The data is intact: run a program that can read it"));
+    fn fail_to_read(&mut self, problem: fmt::Arguments<'_>) {
+        self.fail(format!("{problem}. Has the type changed? The data is intact: run a program that can read it"));
     }
 
-    /// A part that does not fit `M` is not refused, because the node would take it for damage and replace the file.
+    /// Loads the part that has been received. A part that does not fit `M` is recorded as a failure instead of being
+    /// rejected, because the node would treat a rejection as corruption and replace the file.
     fn load_received(&mut self) {
         let part = mem::take(&mut self.received);
         self.snapshot_bytes += part.len() as u64;
         if self.failure.is_none()
-            && let Err(why) = self.state.load(&part)
+            && let Err(error) = self.state.load(&part)
         {
-            self.fail_to_read(format_args!("the snapshot is not a state of \"{}\": {why}", M::NAME));
+            self.fail_to_read(format_args!("the snapshot is not a state of \"{}\": {error}", M::NAME));
         }
     }
 }
@@ -184,36 +194,37 @@ impl<M: fmt::Debug> fmt::Debug for Typed<M> {
 }
 
 impl<M: StateMachine> Service for Typed<M> {
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        // Another member has checked the command and will execute it, so this one must not go on without it.
+    fn apply(&mut self, position: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        // Another member has checked this command and will execute it. So if this member cannot decode the command, it
+        // must stop instead of skipping it.
         match Request::<M>::decode(request) {
             _ if self.failure.is_some() => {}
             Ok(Request::Command(command)) => {
-                let context = self.context(at);
+                let context = self.context(position);
                 let bytes = encode_reply(&self.state.apply(command, &context));
                 self.record_change(xxh3_64(request), xxh3_64(&bytes));
                 reply.extend(bytes);
-                self.advance(at);
+                self.advance(position);
             }
             Ok(Request::Raise(version)) => {
                 self.raise(version);
                 self.revision = self.revision.next();
             }
-            Ok(_) => self.fail(format!("the entry at index {} is not a command", at.index)),
-            Err(why) => self.fail_to_read(format_args!("the entry at index {} is {why}", at.index)),
+            Ok(_) => self.fail(format!("the entry at index {} is not a command", position.index)),
+            Err(error) => self.fail_to_read(format_args!("the entry at index {} is {error}", position.index)),
         }
     }
 
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        brief.extend(if reply.len() <= REPLY_SUMMARY_MAX { reply } else { &[LOST] });
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>) {
+        summary.extend(if reply.len() <= REPLY_SUMMARY_MAX { reply } else { &[LOST] });
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let answer = || match Request::<M>::decode(request) {
+        let run_query = || match Request::<M>::decode(request) {
             Ok(Request::Query(query)) => encode_reply(&self.state.query(query)),
             _ => Vec::new(),
         };
-        reply.extend((self.catch_panic)(&answer).as_deref().unwrap_or(&[PANICKED]));
+        reply.extend((self.catch_panic)(&run_query).as_deref().unwrap_or(&[PANICKED]));
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
@@ -263,8 +274,8 @@ impl<M: StateMachine> Service for Typed<M> {
             match snapshot.state.as_mut().map(|state| state.save(&mut snapshot.part)) {
                 Some(Ok(Saved::Partly)) => {}
                 Some(Ok(Saved::All)) => snapshot.state = None,
-                Some(Err(why)) => {
-                    self.fail(format!("the state of \"{}\" cannot be saved: {why}", M::NAME));
+                Some(Err(error)) => {
+                    self.fail(format!("the state of \"{}\" cannot be saved: {error}", M::NAME));
                     return Captured::End;
                 }
                 None => {
@@ -350,9 +361,11 @@ impl<M: StateMachine> Costs for Typed<M> {
         self.quota = capacity.map_or(u64::MAX, |capacity| capacity.quota_bytes);
     }
 
-    /// Only admission depends on the quota, so no replay does. Commands that were admitted together may exceed it.
+    /// The quota is checked only at admission, so a replay does not depend on it. Commands that were admitted together
+    /// may exceed it.
     fn check_quota(&self, _: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        let may_grow = || matches!(Request::<M>::decode(request), Ok(Request::Command(it)) if M::may_grow(&it));
+        let may_grow =
+            || matches!(Request::<M>::decode(request), Ok(Request::Command(command)) if M::may_grow(&command));
         if self.size > self.quota && may_grow() { Err(RequestError::Full { limit: self.quota }) } else { Ok(()) }
     }
 
@@ -368,14 +381,14 @@ impl<M> Integrity for Typed<M> {
 }
 
 impl<M: StateMachine> Timed for Typed<M> {
-    fn advance(&mut self, at: &ApplyContext) {
-        let is_due = |typed: &Self| typed.next_expiry().is_some_and(|deadline| deadline <= at.log_time);
+    fn advance(&mut self, position: &ApplyContext) {
+        let is_due = |typed: &Self| typed.next_expiry().is_some_and(|deadline| deadline <= position.log_time);
         if is_due(self) && self.failure.is_none() {
-            let context = self.context(at);
+            let context = self.context(position);
             self.state.expire(&context);
-            self.record_change(at.log_time.0, 0);
+            self.record_change(position.log_time.0, 0);
             if is_due(self) {
-                self.pause_end = at.log_time + OVERDUE_PAUSE;
+                self.pause_end = position.log_time + OVERDUE_PAUSE;
             }
         }
     }

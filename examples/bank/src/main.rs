@@ -45,7 +45,7 @@ pub fn main() -> Result<(), Box<dyn Error>> {
         };
         match reply.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(balance) => println!("balance {balance}"),
-            Err(why) => println!("{why}"),
+            Err(message) => println!("{message}"),
         }
     }
     Ok(bank.wait()?)

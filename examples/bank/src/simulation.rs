@@ -1,4 +1,4 @@
-//! Clusters of the bank, with crashes, partitions and damaged disks.
+//! Clusters of the bank, with crashes, partitions and corrupted disks.
 
 use super::{Bank, Order};
 use iosdb_sim::{Random, Request, Simulation};

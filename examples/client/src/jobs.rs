@@ -17,22 +17,22 @@ fn owner_key(job: &[u8]) -> Vec<u8> {
     [b"owner-of/", job].concat()
 }
 
-/// Takes the first job that exists and has no owner. The job stays taken until the lease ends.
+/// Takes the first job that exists and has no owner. The job stays taken until the lease expires or is revoked.
 pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, StoreError> {
     for (job, description) in store.range("jobs/").entries()? {
         let owner = owner_key(&job);
-        let claim = Transaction::new()
+        let take_job = Transaction::new()
             .when(Compare::present(&job))
             .when(Compare::absent(&owner))
             .then(Operation::put_with_lease(&owner, worker, lease));
-        if store.commit(&claim)?.succeeded {
+        if store.commit(&take_job)?.succeeded {
             return Ok(Some((job, description.bytes)));
         }
     }
     Ok(None)
 }
 
-/// Removes a job that is done. Returns false if this worker's lease has ended meanwhile, in which case another worker
+/// Removes a job that is done. Returns false if this worker's lease has expired meanwhile, in which case another worker
 /// might have taken the job too.
 pub fn finish(store: &Store, lease: LeaseId, job: &[u8]) -> Result<bool, StoreError> {
     let owner = owner_key(job);

@@ -1,4 +1,4 @@
-//! Four threads draw unique ticket numbers from a counter in the cluster.
+//! Four threads take unique ticket numbers from a counter in the cluster.
 //!
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
@@ -8,8 +8,8 @@
 use iosdb_client::{Store, StoreError};
 use std::{collections::BTreeSet, error::Error, time::Duration};
 
-/// Draws the next number.
-pub fn draw(store: &Store) -> Result<i64, StoreError> {
+/// Returns the next ticket number.
+pub fn next_ticket(store: &Store) -> Result<i64, StoreError> {
     loop {
         match store.increment("tickets", 1) {
             // The increment may have happened. Retrying can skip a number, but never returns one twice.
@@ -19,19 +19,21 @@ pub fn draw(store: &Store) -> Result<i64, StoreError> {
     }
 }
 
-/// Each of four threads draws `tickets_per_thread` tickets.
+/// Takes `tickets_per_thread` tickets on each of four threads, and checks that they are unique.
 pub fn run(addresses: &[String], tickets_per_thread: usize) -> Result<BTreeSet<i64>, Box<dyn Error>> {
     let store = Store::new(addresses, Duration::from_secs(10))?;
-    let drawn = std::thread::scope(|scope| {
+    let per_thread = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..4)
-            .map(|_| scope.spawn(|| (0..tickets_per_thread).map(|_| draw(&store)).collect::<Result<Vec<_>, _>>()))
+            .map(|_| {
+                scope.spawn(|| (0..tickets_per_thread).map(|_| next_ticket(&store)).collect::<Result<Vec<_>, _>>())
+            })
             .collect();
-        let drawn = threads.into_iter().map(|thread| thread.join().expect("no thread panics"));
-        drawn.collect::<Result<Vec<_>, _>>()
+        let results = threads.into_iter().map(|thread| thread.join().expect("no thread panics"));
+        results.collect::<Result<Vec<_>, _>>()
     })?;
     store.close();
-    let count = drawn.iter().flatten().count();
-    let tickets = drawn.into_iter().flatten().collect::<BTreeSet<_>>();
+    let count = per_thread.iter().flatten().count();
+    let tickets = per_thread.into_iter().flatten().collect::<BTreeSet<_>>();
     assert_eq!(count, tickets.len(), "a number was drawn twice");
     Ok(tickets)
 }

@@ -1,4 +1,4 @@
-//! A replicated job queue. A claim times out, and a consumer waits without polling.
+//! A replicated job queue. A worker claims a job for a limited time, and waits for jobs without polling.
 
 use iosdb_embed::{Client, Config, Context, Error, Member, Nanos, StateMachine, Time};
 use serde::{Deserialize, Serialize};
@@ -8,14 +8,14 @@ use std::{collections::BTreeMap, env, io};
 pub struct Queue {
     last_id: u64,
     ready: BTreeMap<u64, Job>,
-    /// Each with the end of its claim.
+    /// The jobs that workers have claimed, each with the time at which its claim expires.
     claimed: BTreeMap<u64, (Job, Time)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Job {
     pub id: u64,
-    /// Tells the current claim from those that have timed out.
+    /// Distinguishes the current claim from earlier ones that have expired.
     pub attempt: u64,
     pub body: String,
 }
@@ -53,13 +53,13 @@ impl StateMachine for Queue {
                 self.ready.insert(id, Job { id, attempt, body });
                 Reply::Pushed(id)
             }
-            Command::Claim(length) => {
+            Command::Claim(duration) => {
                 self.ready
                     .pop_first()
                     .map_or(Reply::Empty, |(id, mut job)| {
                         job.attempt += 1;
-                        let end = context.time + length;
-                        self.claimed.insert(id, (job.clone(), end));
+                        let expiry = context.time + duration;
+                        self.claimed.insert(id, (job.clone(), expiry));
                         Reply::Claimed(job)
                     })
             }
@@ -78,29 +78,30 @@ impl StateMachine for Queue {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.claimed.values().map(|(_, end)| *end).min()
+        self.claimed.values().map(|(_, until)| *until).min()
     }
 
     fn expire(&mut self, context: &Context) {
-        let late = self.claimed.extract_if(.., |_, it| it.1 <= context.time);
+        let now = context.time;
+        let late = self.claimed.extract_if(.., |_, (_, until)| *until <= now);
         self.ready.extend(late.map(|(id, (job, _))| (id, job)));
     }
 }
 
-/// Waits for a job. Another consumer may be quicker, and then this one waits again.
-async fn take(queue: &Client<Queue>, length: Nanos) -> Result<Reply, Error> {
+/// Waits for a job. If another worker claims it first, waits again.
+async fn take(queue: &Client<Queue>, duration: Nanos) -> Result<Reply, Error> {
     loop {
         queue.query_until_async((), |ready| *ready > 0).await?;
-        if let job @ Reply::Claimed(_) = queue.propose_async(Command::Claim(length)).await? {
+        if let job @ Reply::Claimed(_) = queue.propose_async(Command::Claim(duration)).await? {
             return Ok(job);
         }
     }
 }
 
-async fn obey(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::error::Error>> {
+async fn run_line(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::error::Error>> {
     let command = match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["push", body] => Command::Push(body.into()),
-        ["take", length] => return Ok(take(queue, length.parse::<Nanos>()?).await?),
+        ["take", duration] => return Ok(take(queue, duration.parse::<Nanos>()?).await?),
         ["ack", id, attempt] => {
             let id = id.parse()?;
             let attempt = attempt.parse()?;
@@ -120,9 +121,9 @@ pub fn run() -> Result<(), Box<dyn std::error::Error>> {
         let queue = member.clone();
         let line = line?;
         tokio.spawn(async move {
-            match obey(&queue, &line).await {
+            match run_line(&queue, &line).await {
                 Ok(reply) => println!("{reply:?}"),
-                Err(why) => println!("{why}"),
+                Err(error) => println!("{error}"),
             }
         });
     }

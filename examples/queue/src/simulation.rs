@@ -1,4 +1,4 @@
-//! Workers that acknowledge their jobs, some of them too late.
+//! Simulates the queue with workers that acknowledge their jobs, sometimes too late.
 
 use super::{Command, Reply};
 use iosdb_embed::{Nanos, StateMachine, Time};
@@ -32,18 +32,24 @@ where
         let now = applied.context.time;
         match (applied.command, applied.reply) {
             (_, Reply::Pushed(id)) => assert!(open.insert(id, (0, now)).is_none(), "an id repeats"),
-            (Command::Claim(length), Reply::Claimed(job)) => {
-                let last = open.insert(job.id, (job.attempt, now + length));
-                assert!(last.is_some_and(|it| it.1 <= now), "a job is claimed twice");
+            (Command::Claim(duration), Reply::Claimed(job)) => {
+                let last = open.insert(job.id, (job.attempt, now + duration));
+                assert!(
+                    last.is_some_and(|(_, expiry)| expiry <= now),
+                    "a job is claimed twice"
+                );
             }
             (Command::Ack { id, attempt }, reply) => {
                 let holds = open
                     .get(&id)
-                    .is_some_and(|it| it.0 == attempt && now < it.1);
+                    .is_some_and(|&(last, expiry)| last == attempt && now < expiry);
                 assert!(holds == matches!(reply, Reply::Done), "an ack is misjudged");
                 open.retain(|other, _| !holds || *other != id);
             }
-            _ => assert!(open.values().all(|it| now < it.1), "a job is withheld"),
+            _ => assert!(
+                open.values().all(|&(_, expiry)| now < expiry),
+                "a job is withheld"
+            ),
         }
     };
     Simulation::interactive(worker, check)

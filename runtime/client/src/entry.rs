@@ -7,6 +7,7 @@ use std::{borrow::Cow, time::Duration};
 /// A value with the metadata of its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Value {
+    /// The value itself.
     pub bytes: Vec<u8>,
     /// The revision at which the key was created.
     pub created: Revision,
@@ -24,11 +25,13 @@ pub type Entry = (Vec<u8>, Value);
 /// A write or a deletion of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
+    /// The revision at which the change was made.
     pub revision: Revision,
+    /// The key that was written or deleted.
     pub key: Vec<u8>,
     /// The new value; `None` if the key was deleted.
     pub value: Option<Value>,
-    /// The value before the change. `None` if it was not asked for, if the key did not exist, or if compaction has
+    /// The value before the change. `None` if it was not requested, if the key did not exist, or if compaction has
     /// removed that value.
     pub previous: Option<Value>,
 }
@@ -69,7 +72,7 @@ pub struct LeaseInfo {
 pub enum LeaseState {
     /// The lease is held for at least this long, and longer if the next refresh succeeds.
     Held(Duration),
-    /// The lease is still held for this long, but the cluster does not answer. Work that needs the lease should finish
+    /// The lease is still held for this long, but the cluster does not respond. Work that needs the lease should finish
     /// soon.
     AtRisk(Duration),
     /// Another client might hold the lease or lock now. Immediately stop the work that needs it.
@@ -82,6 +85,7 @@ impl Value {
         String::from_utf8_lossy(&self.bytes)
     }
 
+    /// The revisions, the version and the lease of the key, without the value.
     pub fn metadata(&self) -> Metadata {
         Metadata { created: self.created, modified: self.modified, version: self.version, lease: self.lease }
     }

@@ -12,14 +12,14 @@ pub enum StoreError {
     /// No member accepted the request, for example because of a timeout, overload or a size limit.
     #[error("not done: {0}")]
     NotDone(WhyNotDone),
-    /// No member answered in time.
+    /// No member responded in time.
     #[error("not done: no member answered in time; {0}")]
     Unreachable(MemberErrors),
-    /// No member has ever answered, and every address fails [permanently](crate::MemberError::is_permanent). The call
+    /// No member has ever responded, and every address fails [permanently](crate::MemberError::is_permanent). The call
     /// has not waited for its timeout.
     #[error("not done: {0}")]
     Misconfigured(MemberErrors),
-    /// The store refused the request, for example because its lease has expired.
+    /// The store rejected the request, for example because its lease has expired.
     #[error("not done: {0}")]
     Refused(ExecutionError),
     /// An argument is invalid, so nothing was sent.
@@ -34,13 +34,13 @@ pub enum StoreError {
     /// The operating system denied the client a resource, such as a thread.
     #[error("not done: {0}")]
     Io(io::Error),
-    /// The request was sent, but its answer did not arrive.
+    /// The request was sent, but its reply did not arrive.
     #[error("outcome unknown: {0}")]
     Unknown(WhyUnknown),
     /// The client's background thread has failed while the request was in progress.
     #[error("outcome unknown: the client's background thread has failed")]
     Stopped,
-    /// The answer does not match the request: the cluster replicates a service other than the store.
+    /// The reply does not match the request: the cluster replicates a service other than the store.
     #[error("unexpected answer: is this a cluster with a key-value store?")]
     UnexpectedReply,
     /// The original reply did not arrive, and it was too long for the cluster to cache. So when the client sent the
@@ -53,14 +53,19 @@ pub enum StoreError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WhyNotObtained {
-    /// The time ran out while this key was ahead in the queue.
+    /// The wait timed out while another client was ahead in the queue.
     #[error("timed out: \"{}\" is ahead", predecessor.escape_ascii())]
-    Busy { predecessor: Vec<u8> },
-    /// The time ran out while requests failed. The text describes the last failure.
+    Busy {
+        /// The key of the client that was ahead.
+        predecessor: Vec<u8>,
+    },
+    /// The wait timed out while requests were failing. The text describes the last failure.
     #[error("timed out: {0}")]
     RequestsFailed(String),
+    /// The cluster did not respond in time.
     #[error("the cluster did not answer in time")]
     NoAnswer,
+    /// The lock or lease was granted, but it was lost before the caller could use it.
     #[error("it was lost again before this program could use it")]
     Lost,
     /// Waiting does not help, for example because other keys use the name.
@@ -91,12 +96,12 @@ impl StoreError {
 impl From<CallError> for StoreError {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::NotDone(why) => Self::NotDone(why),
+            CallError::NotDone(reason) => Self::NotDone(reason),
             CallError::Unreachable(errors) => Self::Unreachable(errors),
             CallError::Misconfigured(errors) => Self::Misconfigured(errors),
-            CallError::Invalid(why) => Self::Invalid(why),
+            CallError::Invalid(reason) => Self::Invalid(reason),
             CallError::Io(error) => Self::Io(error),
-            CallError::Unknown(why) => Self::Unknown(why),
+            CallError::Unknown(reason) => Self::Unknown(reason),
             CallError::Stopped => Self::Stopped,
         }
     }

@@ -14,11 +14,13 @@ use std::{
 /// A change with its time and author.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastChange {
+    /// The key, its new value and the revision.
     pub change: Change,
     /// The time of the change, by the cluster's clocks. `None` if the leader did not know the time of day.
     pub time: Option<SystemTime>,
+    /// Who made the change.
     pub author: Author,
-    /// The full length of the value, even if the query's `value_bytes` has cut it short.
+    /// The full length of the value in bytes, even if the query's `value_bytes` has truncated the value.
     pub value_len: u32,
     /// Whether the change is older than the history, and is known only as the last write of its key.
     pub is_compacted: bool,
@@ -27,6 +29,7 @@ pub struct PastChange {
 /// The changes that one request has read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryPage {
+    /// The changes, in the order that the query specifies.
     pub changes: Vec<PastChange>,
     /// The highest revision that the query covers. Changes made after the first page was read are left out.
     pub last: Revision,
@@ -36,15 +39,20 @@ pub struct HistoryPage {
     pub more: bool,
 }
 
+/// The originator of a change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Author {
+    /// No author was recorded.
     Unknown,
     /// The cluster has deleted the key, because its lease expired.
     LeaseExpiry,
-    /// A client made the change. The cluster has verified `user`, but `program` is only what the client calls itself.
+    /// A client made the change.
     Client {
+        /// The name of the authenticated user, if any. The cluster has verified it.
         user: Option<String>,
+        /// The client's IP address, if it is known.
         address: Option<IpAddr>,
+        /// The name that the client reported for itself. The cluster has not verified it.
         program: Option<String>,
     },
 }

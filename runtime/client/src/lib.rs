@@ -25,10 +25,28 @@
 //! | [`Tls`] | the certificates for [`Store::with_tls`]; needs the feature `tls` |
 //!
 //! The address of one member is enough. The client finds the leader and retries after a failover, and its session
-//! prevents a write from being executed twice. After an error, [`StoreError::effect`] gives the outcome of the write:
-//! done, not done, or unknown.
+//! prevents a write from being executed twice.
 //!
-//! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-engine-client`, which knows no service.
+//! # Errors
+//! After an error, [`StoreError::effect`] gives the outcome of the write: done, not done, or unknown. Repeat a write
+//! that is not idempotent only if it was not done:
+//!
+//! ```
+//! use iosdb_client::{Effect, Store};
+//! use std::time::Duration;
+//!
+//! // No member listens on this port, so the request is never sent.
+//! let store = Store::new(["127.0.0.1:1"], Duration::from_millis(100))?;
+//! let error = store.increment("visits", 1).unwrap_err();
+//! assert_eq!(error.effect(), Effect::NotDone);
+//! # Ok::<(), iosdb_client::StoreError>(())
+//! ```
+//!
+//! # Benchmarks
+//! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-engine-client`, which works with any
+//! service.
+
+#![warn(missing_docs)]
 
 mod reply;
 #[cfg(any(feature = "tokio", doc))]

@@ -88,7 +88,7 @@ impl Tasks for Recipes {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.deadlines.first().map(|(at, _)| *at)
+        self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
     fn handle_outcome(&mut self, operation: OperationId, outcome: Outcome) {
@@ -117,17 +117,17 @@ impl Tasks for Recipes {
             return self.inputs.clear();
         }
         let now = driver.now();
-        let due = self.deadlines.iter().take_while(|(at, _)| *at <= now);
+        let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now);
         self.inputs.extend(due.map(|(_, id)| (*id, RecipeInput::Wake)));
         while let Some((id, input)) = self.inputs.pop_front() {
             self.step(driver, id, input);
         }
     }
 
-    /// The leases of the recipes expire by themselves.
-    fn abandon(&mut self, why: &str) {
+    /// Reports the failure to every active recipe. Their leases are not revoked, because they expire by themselves.
+    fn abandon(&mut self, reason: &str) {
         for running in self.running.values_mut().filter(|running| !running.has_ended) {
-            (running.on_report)(Report::Ended(End::Failed(why.to_owned())));
+            (running.on_report)(Report::Ended(End::Failed(reason.to_owned())));
         }
     }
 }
@@ -168,9 +168,9 @@ impl Recipes {
         }
         let deadline = running.recipe.deadline().filter(|_| !is_finished);
         let old_deadline = std::mem::replace(&mut running.deadline, deadline);
-        self.deadlines.extend(deadline.map(|at| (at, id)));
-        if let Some(at) = old_deadline.filter(|_| old_deadline != deadline) {
-            self.deadlines.remove(&(at, id));
+        self.deadlines.extend(deadline.map(|time| (time, id)));
+        if let Some(time) = old_deadline.filter(|_| old_deadline != deadline) {
+            self.deadlines.remove(&(time, id));
         }
         if is_finished {
             self.running.remove(&id);

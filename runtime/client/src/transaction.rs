@@ -133,7 +133,7 @@ impl Operation {
         Self::put_with_lease(key, value, LeaseId::NONE)
     }
 
-    /// Writes a key that is deleted when the lease ends.
+    /// Writes a key that is deleted when `lease` expires or is revoked.
     pub fn put_with_lease(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
         store::Operation::put_with_lease(key.as_ref(), value.as_ref(), lease).into()
     }
@@ -156,9 +156,9 @@ impl Operation {
         store::Operation::Delete { keys, limit: u32::MAX, previous: false }.into()
     }
 
-    /// Adds `by` to the key's value, which must be a decimal number. A missing key counts as 0.
-    pub fn increment(key: impl AsRef<[u8]>, by: i64) -> Self {
-        store::Operation::Increment { key: key.as_ref(), by }.into()
+    /// Adds `amount` to the key's value, which must be a decimal number. A missing key counts as 0.
+    pub fn increment(key: impl AsRef<[u8]>, amount: i64) -> Self {
+        store::Operation::Increment { key: key.as_ref(), by: amount }.into()
     }
 }
 
@@ -185,6 +185,7 @@ impl From<Operation> for Bytes {
 pub struct Executed {
     /// The revision of the operation's writes, or the current revision if it changed nothing.
     pub revision: Revision,
+    /// What the operation read or did.
     pub result: OperationResult,
 }
 
@@ -205,15 +206,17 @@ pub struct Committed {
 pub enum OperationResult {
     /// The entries that a read has found.
     Found(Vec<Entry>),
-    /// The result of a put. `previous` is set only if the put asked for the previous entry. To ask for it, build the
-    /// operation with the crate `iosdb-store`.
+    /// The result of a put.
     Written {
+        /// The entry that was overwritten. It is set only if the put requested it, which needs an operation that is
+        /// built with the crate `iosdb-store`.
         previous: Option<Entry>,
     },
-    /// The result of a deletion: the number of deleted keys. `previous` is filled only if the deletion asked for the
-    /// previous entries.
+    /// The result of a deletion.
     Deleted {
+        /// The number of deleted keys.
         count: u64,
+        /// The deleted entries. This is empty unless the deletion requested them.
         previous: Vec<Entry>,
     },
     /// The key's new value after an increment.
@@ -222,11 +225,14 @@ pub enum OperationResult {
     Created(Vec<u8>),
     /// The result of a nested transaction.
     Nested(Committed),
-    /// A new lease. Its `ttl` may be longer than the requested one.
+    /// A new lease.
     Granted {
+        /// The id of the lease.
         lease: LeaseId,
+        /// The time to live, which may be longer than the requested one.
         ttl: Duration,
     },
+    /// The state of an existing lease.
     Lease(LeaseInfo),
     /// The operation has no result, as with a compaction or a revocation.
     Done,

@@ -1,4 +1,4 @@
-//! The backup files of a type. They have the format of `ios backup`, without encryption.
+//! Writes and reads the backup files of a replicated type. They have the format of `ios backup`, without encryption.
 
 use crate::error::Error;
 use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
@@ -24,32 +24,38 @@ use std::{
 };
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// Syncing a whole file at once would stall the member, which may use the same disk.
+/// A backup is synced after this many bytes. Syncing the whole file at once would stall the member, which may use the
+/// same disk.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 
-/// Copies the state of a member that has reached `revision`. The file gets its name only when it is durable.
+/// Copies the state of a member that has reached `revision` to `path`. The copy is written to a temporary file, which
+/// is renamed only when it is durable.
 pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<(), Error> {
     let path = &fs::canonicalize(path).unwrap_or(path.to_owned());
-    if fs::metadata(path).is_ok_and(|it| !it.is_file() || it.len() > 0 && !is_backup(path)) {
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file() || metadata.len() > 0 && !is_backup(path)) {
         return Err(Error::Backup(format!("{} exists and is not a backup. Choose another name", path.display())));
     }
     let cluster = find_cluster(&access.endpoints, access.tls.as_ref(), access.timeout)
-        .map_err(|why| Error::Backup(format!("no backup was taken: {why}")))?;
+        .map_err(|error| Error::Backup(format!("no backup was taken: {error}")))?;
     remove_unlocked_parts(directory_of(path), |name| path.file_name() == Some(name.as_ref()));
-    let part = path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
+    let temporary_path =
+        path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
     backup::copy_from_any(access, cluster, revision, |source| {
-        copy(source, (access, cluster), (&part, path)).inspect_err(|_| _ = fs::remove_file(&part))
+        copy(source, access, cluster, &temporary_path, path).inspect_err(|_| _ = fs::remove_file(&temporary_path))
     })
 }
 
 fn copy(
     source: &Source,
-    (access, cluster): (&Cluster, ClusterId),
-    (part, path): (&Path, &Path),
+    access: &Cluster,
+    cluster: ClusterId,
+    temporary_path: &Path,
+    path: &Path,
 ) -> Result<(), CopyError<Error>> {
     let fatal = |error| CopyError::Fatal(unwritable(path)(error));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(part).map_err(fatal)?;
-    // Where this fails for lack of locks, `remove_unlocked_parts` cannot lock the file either.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(temporary_path).map_err(fatal)?;
+    // The lock keeps `remove_unlocked_parts` from deleting the file. An error is ignored: if the file system does not
+    // support locks, that function cannot lock the file either.
     _ = file.try_lock();
     let (snapshot, head) = source.begin(access, cluster)?;
     let (mut encoder, line) = Encoder::<(), Sha256>::begin(&head);
@@ -67,8 +73,8 @@ fn copy(
     write(&line).map_err(fatal)?;
     snapshot.for_each_block(|block| write(&encoder.block(block).map_err(not_a_snapshot)?).map_err(fatal))?;
     write(&encoder.finish().map_err(not_a_snapshot)?).map_err(fatal)?;
-    let named = output.finish().and_then(File::sync_all).and_then(|()| fs::rename(part, path));
-    named.and_then(|()| sync_parent(path)).map_err(fatal)
+    let renamed = output.finish().and_then(File::sync_all).and_then(|()| fs::rename(temporary_path, path));
+    renamed.and_then(|()| sync_parent(path)).map_err(fatal)
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> Error {
@@ -90,9 +96,9 @@ pub(crate) fn read<M: StateMachine>(path: &Path, configuration: &Configuration) 
     let name = path.display();
     let input = open(path).map_err(|error| Error::Backup(format!("cannot read {name}: {error}")))?;
     let restored = backup::read(input, configuration, Typed::<M>::default());
-    let state = restored.map_err(|why| Error::Backup(format!("{name} {why}")))?.state;
+    let state = restored.map_err(|reason| Error::Backup(format!("{name} {reason}")))?.state;
     match state.service().failure() {
-        Some(why) => Err(Error::Invalid(format!("{name}: {why}"))),
+        Some(reason) => Err(Error::Invalid(format!("{name}: {reason}"))),
         None => Ok(state),
     }
 }

@@ -21,13 +21,17 @@ use std::{
 /// The pause between two attempts while a call waits for a member.
 pub(crate) const RETRY_INTERVAL: Nanos = Nanos::millis(20);
 
-/// Calls a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one session,
-/// and may be used by many threads at once.
+/// A client of a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one
+/// session, and may be used by many threads at once.
+///
+/// If the client belongs to a [`Member`](crate::Member), its calls fail with [`Error::Stopped`] once that member has
+/// stopped.
 #[derive(Clone, Debug)]
 pub struct Client<M> {
     service: ServiceClient,
     cluster: Cluster,
-    /// Set when the member that owns this client has stopped. It holds the reason, unless the stop was asked for.
+    /// Set when the member that owns this client has stopped. It holds an error, unless the member was stopped on
+    /// request or removed from the cluster.
     pub(crate) end: Arc<OnceLock<Result<(), String>>>,
     /// Closes after `end` is set. `None` outside a member.
     pub(crate) running: Option<Arc<Monitor<()>>>,
@@ -35,7 +39,10 @@ pub struct Client<M> {
 }
 
 impl<M: StateMachine> Client<M> {
-    /// A client for a process that is not a member. It connects on the first call.
+    /// Creates a client for a process that is not a member. The client connects on the first call.
+    ///
+    /// # Errors
+    /// Returns [`Error::Request`] if an address in `config` is invalid, or if the background thread cannot be started.
     pub fn new(config: &Config) -> Result<Self, Error> {
         Self::of(config.cluster())
     }
@@ -45,20 +52,36 @@ impl<M: StateMachine> Client<M> {
         Ok(Self { service, cluster, end: Arc::default(), running: None, machine: PhantomData })
     }
 
-    /// Executes `command` at most once, and returns when a quorum has stored it. After an error, see [`Error::effect`].
+    /// Executes `command` at most once, and returns its reply. By then, a quorum has stored the command.
+    ///
+    /// # Errors
+    /// [`Error::effect`] says whether the command was executed.
+    /// - [`Error::Invalid`]: the command cannot be encoded, or is larger than [`REQUEST_MAX`] bytes.
+    /// - [`Error::Full`]: the state is above its quota, and the command may grow it.
+    /// - [`Error::Request`]: the cluster rejected the command, or did not respond within [`Config::timeout`].
+    /// - [`Error::Reply`]: the command was executed, but its reply is not available.
     pub fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         block_on(self.propose_async(command))
     }
 
-    /// A linearizable read: it sees every command that was acknowledged before the call.
+    /// Runs `query` as a linearizable read: it sees every command that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// - [`Error::Invalid`]: the query cannot be encoded, or is larger than [`REQUEST_MAX`] bytes.
+    /// - [`Error::Request`]: the cluster rejected the query, or did not respond within [`Config::timeout`].
+    /// - [`Error::Reply`]: the reply is not available, for example because it is too large or the query panicked.
     pub fn query(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         block_on(self.query_async(query))
     }
 
-    /// Repeats `query` whenever the state has changed since its last answer, until `is_enough` accepts an answer. No
-    /// change is overlooked, but one answer may cover several.
+    /// Repeats `query` whenever the state has changed since the last reply, until `is_enough` accepts a reply. No
+    /// change is missed, but one reply may cover several changes.
     ///
-    /// After `timeout`, one last query decides. So `None` is an answer of the cluster, and a lost quorum is an error.
+    /// After `timeout`, the query runs one last time. So `None` means that the cluster responded, and `is_enough` did
+    /// not accept that reply either.
+    ///
+    /// # Errors
+    /// Fails like [`Client::query`]. In particular, a lost quorum is an error, and not `None`.
     pub fn query_until(
         &self,
         query: M::Query,
@@ -71,8 +94,8 @@ impl<M: StateMachine> Client<M> {
         {
             let mut wait = pin!(self.repeat_until(&request, &mut is_enough));
             while clock.now() < deadline {
-                if let Poll::Ready(answer) = park_once_for(wait.as_mut(), deadline.since(clock.now()).into()) {
-                    return answer.map(Some);
+                if let Poll::Ready(result) = park_once_for(wait.as_mut(), deadline.since(clock.now()).into()) {
+                    return result.map(Some);
                 }
             }
         }
@@ -80,16 +103,26 @@ impl<M: StateMachine> Client<M> {
         Ok(Some(decode_reply(&last.reply)?).filter(is_enough))
     }
 
-    /// Like [`Client::propose`], on any executor. The command of a dropped future may still be executed.
+    /// Like [`Client::propose`], on any executor. If the future is dropped, the command may still be executed.
+    ///
+    /// # Errors
+    /// Fails like [`Client::propose`].
     pub async fn propose_async(&self, command: M::Command) -> Result<M::Reply, Error> {
         Ok(decode_reply(&self.send(Access::Write, Request::Command(command)).await?.reply)?)
     }
 
+    /// Like [`Client::query`], on any executor.
+    ///
+    /// # Errors
+    /// Fails like [`Client::query`].
     pub async fn query_async(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         Ok(decode_reply(&self.send(Access::Read, Request::Query(query)).await?.reply)?)
     }
 
-    /// Like [`Client::query_until`]. It has no timeout: drop the future to give up.
+    /// Like [`Client::query_until`], on any executor. It has no timeout: drop the future to stop waiting.
+    ///
+    /// # Errors
+    /// Fails like [`Client::query`].
     pub async fn query_until_async(
         &self,
         query: M::Query,
@@ -106,8 +139,8 @@ impl<M: StateMachine> Client<M> {
         self.while_running(async {
             loop {
                 let EncodedReply { revision, reply } = self.service.send(Access::Read, request.to_vec().into()).await?;
-                if let Some(answer) = Some(decode_reply(&reply)?).filter(&mut is_enough) {
-                    return Ok(answer);
+                if let Some(accepted) = Some(decode_reply(&reply)?).filter(&mut is_enough) {
+                    return Ok(accepted);
                 }
                 self.service.changed(revision).await?;
             }
@@ -115,7 +148,7 @@ impl<M: StateMachine> Client<M> {
         .await
     }
 
-    /// Ends `call` with an error when the member has stopped.
+    /// Runs `call`, but returns an error as soon as the member that owns this client stops.
     pub(crate) async fn while_running<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let Some(running) = &self.running else { return call.await };
         let mut call = pin!(call);
@@ -127,12 +160,16 @@ impl<M: StateMachine> Client<M> {
         .await
     }
 
-    /// Makes all later commands see at least this [version](StateMachine::VERSION). From then on, older programs cannot
-    /// run in the cluster. If a voter or a learner lacks the version, nothing changes, and the error names it. The
-    /// call may be repeated.
+    /// Makes all later commands see at least this [version](StateMachine::VERSION). From then on, older binaries cannot
+    /// run in the cluster. The call is idempotent.
+    ///
+    /// # Errors
+    /// If a voter or a learner does not support the version, nothing changes, and the error names that member. The call
+    /// also fails if the cluster does not respond within [`Config::timeout`].
     pub fn raise_version(&self, version: u32) -> Result<(), Error> {
         block_on(self.send(Access::Write, Request::Raise(version)))?;
-        // A follower may have answered. The leader refuses new commands until it has executed the request too.
+        // The reply may have come from a follower. Wait until the leader has executed the request too, because until
+        // then it rejects commands that need the new version.
         let mut operator = self.operator()?;
         while operator.membership()?.versions.is_some_and(|versions| versions.cluster < version) {
             pause(RETRY_INTERVAL);
@@ -140,19 +177,30 @@ impl<M: StateMachine> Client<M> {
         Ok(())
     }
 
-    /// The voters and learners and their versions, as the leader knows them.
+    /// Returns the voters and learners and their versions, as the leader knows them.
+    ///
+    /// # Errors
+    /// Fails if no leader responds within [`Config::timeout`].
     pub fn members(&self) -> Result<Membership, Error> {
         Ok(self.operator()?.membership()?)
     }
 
-    /// Changes the members or the settings of the cluster, and returns when the change is in force. A new member needs
-    /// no such call: see [`Start::Join`](crate::Start::Join).
+    /// Changes the members or the settings of the cluster, and returns the new membership when the change is in force.
+    /// A new member needs no such call: see [`Start::Join`](crate::Start::Join).
+    ///
+    /// # Errors
+    /// Returns [`Error::Change`] if the change is invalid, is rejected, or times out. [`Error::effect`] says whether it
+    /// may still take effect.
     pub fn change_members(&self, edit: &Edit) -> Result<Membership, Error> {
         Ok(self.operator()?.change(edit, false)?.after)
     }
 
-    /// Writes a new file for [`Start::Restore`](crate::Start::Restore). It holds every command that was acknowledged
-    /// before the call. The file is read back, which needs memory for one more state.
+    /// Writes a backup file for [`Start::Restore`](crate::Start::Restore). It holds every command that was acknowledged
+    /// before the call. The file is read back as a check, which needs memory for a second copy of the state.
+    ///
+    /// # Errors
+    /// Returns [`Error::Backup`] if `path` exists and is not a backup, or if the state cannot be copied or written.
+    /// Returns [`Error::Invalid`] if `M` cannot load the saved state. The call also fails like [`Client::query`].
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let revision = block_on(self.send(Access::Read, Request::Revision))?.revision;
         let configuration = Configuration::new(self.members()?.in_force.draft).map_err(Error::invalid)?;
@@ -171,18 +219,19 @@ impl<M: StateMachine> Client<M> {
         Ok(Operator::with_tls(&self.cluster.endpoints, self.cluster.timeout.into(), self.cluster.tls.clone())?)
     }
 
-    /// The other members would still answer, and so hide that this one is gone.
+    /// Fails if the member that owns this client has stopped. Without this check, the other members would still
+    /// respond, and the application would not notice that its own member is gone.
     pub(crate) fn check_running(&self) -> Result<(), Error> {
         match self.end.get() {
             None => Ok(()),
             Some(Ok(())) => Err(Error::Stopped("it was shut down, or removed from its cluster".into())),
-            Some(Err(why)) => Err(Error::Stopped(why.clone())),
+            Some(Err(reason)) => Err(Error::Stopped(reason.clone())),
         }
     }
 }
 
 pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Error> {
-    let bytes = request.encode().map_err(|why| Error::Invalid(format!("cannot encode the request: {why}")))?;
+    let bytes = request.encode().map_err(|error| Error::Invalid(format!("cannot encode the request: {error}")))?;
     if bytes.len() > REQUEST_MAX {
         return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
     }
@@ -190,6 +239,6 @@ pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Er
 }
 
 #[expect(clippy::disallowed_methods, reason = "only calls that block use this")]
-pub(crate) fn pause(length: Nanos) {
-    std::thread::sleep(length.into());
+pub(crate) fn pause(duration: Nanos) {
+    std::thread::sleep(duration.into());
 }

@@ -6,23 +6,27 @@ use iosdb_config::ClusterFile;
 use iosdb_engine_client::Tls;
 use std::{path::Path, time::Duration};
 
-/// A cluster, and how this process talks to it.
+/// Describes a cluster, and how this process connects to it.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The members and settings of the cluster, as in `ios.toml`.
     pub file: ClusterFile,
-    /// The certificates with which calls reach the client ports. A member needs them too, if those ports have TLS.
+    /// The certificates for connecting to the client ports. A member needs them too, if those ports use TLS.
     pub tls: Option<Tls>,
-    /// The limit for one call, including its retries; 10 seconds by default.
+    /// The timeout of one call, including its retries. The default is 10 seconds.
     pub timeout: Duration,
-    /// How long a new disk may take to catch up and get its vote; 10 minutes by default.
+    /// How long a joining member may take to catch up and become a voter. The default is 10 minutes.
     pub join_timeout: Duration,
-    /// On by default: a member refuses to start if `apply` executes its log differently than before. Turn it off for
-    /// one run to accept the new result, at all members of the cluster.
+    /// Whether a member fails to start if `apply` executes its log differently than before. The default is `true`. To
+    /// accept the new result, set it to `false` for one run on all members of the cluster.
     pub check_replay: bool,
 }
 
 impl Config {
-    /// Reads the same `ios.toml` as `ios serve`.
+    /// Reads the same `ios.toml` as `ios serve`. The other fields get their defaults.
+    ///
+    /// # Errors
+    /// Returns [`Error::Config`] if the file cannot be read or is invalid.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, Error> {
         Ok(ClusterFile::load(path.as_ref())?.into())
     }

@@ -12,37 +12,47 @@ use std::fmt;
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// The configuration file cannot be read or is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// An argument, a setting or a directory does not suit the call.
+    /// An argument, a setting or a data directory is not valid for the call.
     #[error("{0}")]
     Invalid(String),
+    /// The member could not start, for example because it cannot open its data directory or its ports.
     #[error(transparent)]
     Start(#[from] ServerError),
+    /// The member could not join the cluster, or did not become a voter in time.
     #[error("cannot join the cluster: {0}")]
     Join(String),
+    /// This member has stopped. The text gives the reason.
     #[error("this member has stopped: {0}")]
     Stopped(String),
+    /// A local query was not run, because the member has no state yet, or too many local queries are waiting.
     #[error("this member has no state to show yet, or too many local reads wait")]
     NotReady,
+    /// The command was rejected because the state is above its quota. Contains the quota in bytes.
     #[error("the state has more than its quota of {0} bytes; shrink it, or raise `max_state_bytes` or `memory`")]
     Full(u64),
+    /// The cluster rejected the request, or did not respond in time.
     #[error(transparent)]
     Request(CallError),
+    /// The request was executed, but its reply is not available.
     #[error("done, but {0}")]
     Reply(#[from] ReplyError),
+    /// Reading or changing the membership failed.
     #[error(transparent)]
     Change(#[from] ChangeError),
+    /// A backup could not be taken or read.
     #[error("{0}")]
     Backup(String),
-    /// The checks that have failed, each with its reason.
+    /// The member is not ready or not healthy. The text lists the failed checks, each with its reason.
     #[error("{0}")]
     Unhealthy(String),
 }
 
 impl From<NoBackup> for Error {
-    fn from(why: NoBackup) -> Self {
-        Self::Backup(why.to_string())
+    fn from(reason: NoBackup) -> Self {
+        Self::Backup(reason.to_string())
     }
 }
 
@@ -57,8 +67,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn invalid(why: impl fmt::Display) -> Self {
-        Self::Invalid(why.to_string())
+    pub(crate) fn invalid(reason: impl fmt::Display) -> Self {
+        Self::Invalid(reason.to_string())
     }
 }
 
@@ -71,7 +81,8 @@ impl From<CallError> for Error {
     }
 }
 
-/// `unwrap`, and a `main` that returns an error, print this form. It should give the same advice.
+/// Prints the same message as `Display`, with its hints, because `unwrap` and a `main` that returns an error use
+/// `Debug`.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

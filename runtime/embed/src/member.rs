@@ -37,29 +37,33 @@ use std::{
     time::Duration,
 };
 
-/// Tells [`Start::Auto`] that the cluster is new. A lost or unmounted disk lacks it.
+/// The marker file that tells [`Start::Auto`] that the cluster is new. A replaced or unmounted disk lacks the file, so
+/// it cannot start a second cluster by accident.
 const BOOTSTRAP_FILE: &str = "bootstrap";
-/// A member whose thread is busy for longer is not healthy.
+/// A member whose thread is busy for longer than this is reported as unhealthy.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a member gets its state. `Bootstrap`, `Join` and `Restore` need an empty directory. Ios does not guess,
 /// because an empty directory may mean a new cluster or a lost disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// Right at every boot: a directory with data restarts. An empty one begins a new cluster only if it holds a file
-    /// named `bootstrap`, which is then removed. Otherwise it is refused, or with `replace = "auto"` it joins, and gets
-    /// the vote of its lost disk after `replace_after`.
+    /// Chooses by the contents of the directory, so the same value can be passed at every boot.
+    /// - A directory with data restarts.
+    /// - An empty directory starts a new cluster only if it holds a file named `bootstrap`, which is then removed.
+    /// - Any other empty directory is an error, unless `replace = "auto"` is set. Then the member joins, and takes over
+    ///   the vote of its lost data directory after `replace_after`.
     Auto,
-    /// Begins a new cluster, which works once all of its members have started.
+    /// Starts a new cluster, which works once all of its members have started.
     Bootstrap,
+    /// Continues with the data in the directory. An empty directory is an error.
     Restart,
-    /// Copies the state of the running cluster. Then this disk replaces a lost one with the same id, or else becomes a
-    /// further member.
+    /// Copies the state of the running cluster. Then this data directory replaces the lost one of the member with the
+    /// same id, or else is added as a new member.
     Join,
     /// Like `Bootstrap`, with the state in a backup. All members need the same file.
     Restore(PathBuf),
-    /// Like `Restart`, but if the quorum is lost, this member goes on alone and may lack the last writes. As with
-    /// etcd's `--force-new-cluster`, that happens only if the previous start was of another kind.
+    /// Like `Restart`, but if the quorum is lost, this member continues alone and may lack the last writes. As with
+    /// etcd's `--force-new-cluster`, that happens only if the previous start was not a `Takeover` too.
     Takeover,
 }
 
@@ -67,8 +71,8 @@ pub enum Start {
 impl FromStr for Start {
     type Err = Error;
 
-    fn from_str(word: &str) -> Result<Self, Error> {
-        match (word, word.strip_prefix("restore=")) {
+    fn from_str(text: &str) -> Result<Self, Error> {
+        match (text, text.strip_prefix("restore=")) {
             ("auto", _) => Ok(Self::Auto),
             ("bootstrap", _) => Ok(Self::Bootstrap),
             ("restart", _) => Ok(Self::Restart),
@@ -76,7 +80,7 @@ impl FromStr for Start {
             ("join", _) => Ok(Self::Join),
             (_, Some(file)) => Ok(Self::Restore(file.into())),
             _ => Err(Error::Invalid(format!(
-                "\"{word}\" is not auto, bootstrap, restart, join, takeover or restore=FILE"
+                "\"{text}\" is not auto, bootstrap, restart, join, takeover or restore=FILE"
             ))),
         }
     }
@@ -95,15 +99,24 @@ pub struct Member<M> {
 }
 
 impl<M: StateMachine + Send + 'static> Member<M> {
-    /// Starts the member `id` of `config` with the directory `data`. Returns when it has read its data, and a disk that
-    /// joins by [`Start::Join`] has its vote. If that is interrupted, the same `start` continues it.
+    /// Starts the member `id` of `config` with the data directory `data`. Returns when the member has read its data
+    /// and, with [`Start::Join`], has become a voter. If the call is interrupted, call it again with the same `start`
+    /// to continue.
+    ///
+    /// # Errors
+    /// - [`Error::Invalid`]: `config` has no member `id` or has an unsupported setting, the directory does not match
+    ///   `start` or belongs to another cluster, or `apply` executes the log differently than before.
+    /// - [`Error::Start`]: the member cannot open its data directory or its ports.
+    /// - [`Error::Join`]: the member could not join within [`Config::join_timeout`].
+    /// - [`Error::Backup`]: the file of [`Start::Restore`] cannot be read.
+    /// - [`Error::Stopped`]: the member stopped while starting, for example because `apply` panicked.
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
         let mut config = config.clone();
         let id = NodeId(id);
         let data = data.as_ref();
         check_settings(&config, id)?;
-        let draft = ConfigurationSpec { application: M::NAME.into(), ..config.file.configuration.spec().clone() };
-        config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
+        let spec = ConfigurationSpec { application: M::NAME.into(), ..config.file.configuration.spec().clone() };
+        config.file.configuration = Configuration::new(spec).map_err(Error::invalid)?;
         let rejoins = config.file.replace == Replace::Auto && start != Start::Join;
         config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Nanos::ZERO });
         config.file.options.check_replay = config.check_replay;
@@ -112,13 +125,14 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
         let others = Cluster { endpoints: others.collect(), ..config.cluster() };
         let deadline = now() + config.join_timeout.into();
-        let program = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
-        let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|it| start == Start::Auto && it.exists());
-        lifecycle::prepare(program, data, start.intent(marker.is_some(), rejoins))?;
+        let binary = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
+        let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|path| start == Start::Auto && path.exists());
+        lifecycle::prepare(binary, data, start.intent(marker.is_some(), rejoins))?;
         let removed = marker.map_or(Ok(()), fs::remove_file);
         removed.map_err(|error| ServerError::System { operation: "remove the file `bootstrap`", error })?;
 
-        // The client learns the other addresses from this member, which knows them better than the file.
+        // The client starts with this member's address only. It learns the others from this member, whose membership is
+        // more current than the file.
         let own_address = &config.file.member(id).expect("checked above").client;
         let cluster = Cluster { endpoints: vec![own_address.clone()], ..config.cluster() };
         let mut client = Client::of(cluster.clone())?;
@@ -126,21 +140,21 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         client.running = Some(Arc::new(running));
         let failure = Arc::new(OnceLock::new());
         let end = client.end.clone();
-        let reported = failure.clone();
-        let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
+        let failure_slot = failure.clone();
+        let service = Typed::<M>::default().on_failure(move |reason| _ = failure_slot.set(reason.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
-        // The start executes the log.
+        // Starting replays the log, so a panic in `apply` can happen here.
         let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
         let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
         let observer = server.observer();
         let leaders = server.leaders();
         let local_reads = server.local_reads();
         let stopper = server.stopper();
-        let await_end = move || {
-            _ = end.set(explain(server.join(), failure.get()));
+        let await_exit = move || {
+            _ = end.set(explain_exit(server.join(), failure.get()));
             drop(is_running);
         };
-        if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_end) {
+        if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_exit) {
             stopper.stop();
             return Err(ServerError::System { operation: "start a thread", error }.into());
         }
@@ -159,12 +173,21 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         Ok(member)
     }
 
-    /// Answers from the state of this member, without the network or a quorum. It may lack acknowledged commands, even
-    /// those of this handle.
+    /// Runs `query` on the state of this member, without the network or a quorum. The state may lack acknowledged
+    /// commands, even those that were proposed through this handle.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotReady`] if the member has no state yet or too many local queries are waiting, and
+    /// [`Error::Stopped`] if it has stopped. [`Error::Invalid`] and [`Error::Reply`] mean the same as for
+    /// [`Client::query`].
     pub fn query_local(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         block_on(self.query_local_async(query))
     }
 
+    /// Like [`Member::query_local`], on any executor.
+    ///
+    /// # Errors
+    /// Fails like [`Member::query_local`].
     pub async fn query_local_async(&self, query: M::Query) -> Result<M::QueryReply, Error> {
         let request = encode(Request::<M>::Query(query))?;
         let (publisher, result) = monitor(None);
@@ -174,39 +197,48 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             publisher.update(|result| *result = Some(reply));
         });
         self.while_running(async {
-            // Only a member that stops drops a read, and its reason follows.
+            // A read is dropped only when the member stops. Then `while_running` returns the reason.
             let Some(reply) = result.wait(Option::take).await else { return pending().await };
             Ok(decode_reply(&reply.ok_or(Error::NotReady)?)?)
         })
         .await
     }
 
-    /// For a readiness probe, like `/readyz` of the store: the member votes, follows a leader, has caught up, and can
-    /// write. The next member may then be restarted.
+    /// A readiness probe, like `/readyz` of the store. It checks that the member votes, follows a leader, has caught
+    /// up, and can write. In a rolling restart, the next member may then be restarted.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unhealthy`] with the failed checks, or [`Error::Stopped`].
     pub fn ready(&self) -> Result<(), Error> {
-        verdict(health::readiness(&self.observe(Observer::report)?))
+        combine_checks(health::readiness(&self.observe(Observer::report)?))
     }
 
-    /// For an alert, like `/health` of the store: the member is [ready](Member::ready), its log has room, and its
-    /// certificates are valid.
+    /// A health check for alerts, like `/health` of the store. It checks that the member is [ready](Member::ready),
+    /// that its log has free capacity, and that its certificates are valid.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unhealthy`] with the failed checks, or [`Error::Stopped`].
     pub fn health(&self) -> Result<(), Error> {
         let report = self.observe(Observer::report)?;
-        verdict(health::readiness(&report).into_iter().chain(health::health(&report)))
+        combine_checks(health::readiness(&report).into_iter().chain(health::health(&report)))
     }
 
-    /// The member's metrics in the text format of Prometheus, for your own `/metrics`.
+    /// Returns the member's metrics in the text format of Prometheus, for your own `/metrics`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unhealthy`] if the member's thread does not respond within 5 seconds, or [`Error::Stopped`].
     pub fn metrics(&self) -> Result<String, Error> {
         self.observe(Observer::metrics)
     }
 
-    /// Needs neither a connection nor a quorum.
-    fn observe<T>(&self, ask: fn(&Observer, Duration) -> Option<T>) -> Result<T, Error> {
-        let answer = ask(&self.observer, OBSERVER_TIMEOUT);
+    /// Queries the member's thread directly, which needs neither a connection nor a quorum.
+    fn observe<T>(&self, query: fn(&Observer, Duration) -> Option<T>) -> Result<T, Error> {
+        let response = query(&self.observer, OBSERVER_TIMEOUT);
         self.client.check_running()?;
-        answer.ok_or_else(|| Error::Unhealthy("the member's thread does not answer".into()))
+        response.ok_or_else(|| Error::Unhealthy("the member's thread does not answer".into()))
     }
 
-    /// Waits until this member has opened. That also proves that calls reach it.
+    /// Waits until this member has opened its data directory. A response also proves that the client can reach it.
     fn await_status(&self, cluster: &Cluster) -> Result<Status, Error> {
         let address = &cluster.endpoints[0];
         let mut deadline = now() + cluster.timeout;
@@ -215,8 +247,8 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             match query_status(cluster.at(address), cluster.timeout) {
                 Ok(status) if status.role != ReportedRole::Opening => return Ok(status),
                 Ok(_) => deadline = now() + cluster.timeout,
-                Err(why) if now() >= deadline => {
-                    return Err(Error::Invalid(format!("{} cannot call itself at {address}: {why}", self.id)));
+                Err(error) if now() >= deadline => {
+                    return Err(Error::Invalid(format!("{} cannot call itself at {address}: {error}", self.id)));
                 }
                 Err(_) => {}
             }
@@ -226,21 +258,29 @@ impl<M: StateMachine + Send + 'static> Member<M> {
 }
 
 impl<M> Member<M> {
+    /// The id of this member.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// The leader as this member sees it: first the current one, and then each change.
+    /// Returns an iterator over the leader as this member sees it: first the current one, and then each change.
     pub fn leaders(&self) -> Leaders {
         self.leaders.clone()
     }
 
-    /// Blocks until the member has stopped. A [stop](Member::stop) and its removal from the cluster are no errors.
+    /// Blocks until the member has stopped.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the member stopped because of a failure. A call of [`Member::stop`] and a removal
+    /// from the cluster are not errors.
     pub fn wait(&self) -> Result<(), Error> {
         self.client.end.wait().clone().map_err(Error::Stopped)
     }
 
-    /// Hands over the leadership, finishes open requests, and releases the directory and the ports.
+    /// Stops the member: hands over the leadership, finishes open requests, and releases the directory and the ports.
+    ///
+    /// # Errors
+    /// Fails like [`Member::wait`].
     pub fn stop(&self) -> Result<(), Error> {
         self.stopper.stop();
         self.wait()
@@ -257,12 +297,13 @@ impl<M> Deref for Member<M> {
 
 impl<M> Drop for Member<M> {
     fn drop(&mut self) {
-        // An error has been logged already.
+        // `explain_exit` has already logged any error.
         _ = self.stop();
     }
 }
 
-fn verdict(checks: impl IntoIterator<Item = Check>) -> Result<(), Error> {
+/// Combines the failed checks into one error.
+fn combine_checks(checks: impl IntoIterator<Item = Check>) -> Result<(), Error> {
     let failures = checks.into_iter().filter_map(|Check { name, failure }| Some(format!("{name}: {}", failure?)));
     let text = Vec::from_iter(failures).join("; ");
     if text.is_empty() { Ok(()) } else { Err(Error::Unhealthy(text)) }
@@ -304,6 +345,7 @@ impl Start {
     }
 }
 
+/// The decisions that [`lifecycle::prepare`] leaves to the server binary, for an embedded member.
 struct Embedded<'a, M> {
     settings: &'a ServerConfig,
     start: &'a Start,
@@ -324,10 +366,10 @@ impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
         if self.others.endpoints.is_empty() {
             return Err(Error::Join("the configuration lists no other member".into()));
         }
-        let advice = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
-        let place = new_disk::find_join_target(&mut self.others, self.settings.node, advice)?;
+        let hint = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
+        let target = new_disk::find_join_target(&mut self.others, self.settings.node, hint)?;
         let application = &self.settings.configuration.spec().application;
-        if let Ok((id, membership)) = &place
+        if let Ok((id, membership)) = &target
             && *self.start == Start::Join
             && !membership.voters.contains_key(id)
             && membership.genesis.application == *application
@@ -338,15 +380,15 @@ impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
                 role: self.settings.configuration.role(*id),
             };
             let edit = Edit { reserve: [(*id, reservation)].into(), ..Edit::default() };
-            if let Err(why) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {
-                return Ok(Err(why.to_string()));
+            if let Err(error) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {
+                return Ok(Err(error.to_string()));
             }
         }
-        Ok(place)
+        Ok(target)
     }
 
-    fn keep_waiting(&mut self, why: &str) -> Result<(), Error> {
-        if now() < self.deadline { Ok(()) } else { Err(Error::Join(why.to_owned())) }
+    fn keep_waiting(&mut self, reason: &str) -> Result<(), Error> {
+        if now() < self.deadline { Ok(()) } else { Err(Error::Join(reason.to_owned())) }
     }
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
@@ -354,8 +396,8 @@ impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
         backup::read::<M>(path, &config.configuration)
     }
 
-    fn rejected(&self, why: StartRejection) -> Error {
-        let advice = match why {
+    fn rejected(&self, rejection: StartRejection) -> Error {
+        let hint = match rejection {
             StartRejection::Empty if *self.start == Start::Auto => {
                 "put an empty file `bootstrap` into it for a new cluster, or use `join` once after a lost disk"
             }
@@ -363,7 +405,7 @@ impl<M: StateMachine + Send> ServerBinary for Embedded<'_, M> {
             StartRejection::Occupied => "use `restart`",
             StartRejection::Backup => "that belongs to etcd, so choose another directory",
         };
-        Error::Invalid(format!("data directory {} {why}: {advice}", self.settings.data.display()))
+        Error::Invalid(format!("data directory {} {rejection}: {hint}", self.settings.data.display()))
     }
 
     fn failed(&self, error: ServerError) -> Error {
@@ -388,11 +430,12 @@ fn start_error<M: StateMachine>(error: ServerError) -> Error {
     }
 }
 
-/// The advice of a [`Fault`] is written for the store. Here the first suspect is the state machine.
-fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), String> {
-    let why = match (end, failure) {
+/// Turns the way in which the server exited into the result of [`Member::wait`]. The hint of a [`Fault`] is written for
+/// the store, so some are replaced: here the most likely cause is the user's state machine.
+fn explain_exit(exit: thread::Result<End>, failure: Option<&String>) -> Result<(), String> {
+    let reason = match (exit, failure) {
         (Ok(End::Stopped | End::Fenced(Fault::Removed { .. })), _) => return Ok(()),
-        (Ok(End::Fenced(Fault::Memory)), Some(why)) => why.clone(),
+        (Ok(End::Fenced(Fault::Memory)), Some(reason)) => reason.clone(),
         (Ok(End::Fenced(Fault::State { index })), _) => format!(
             "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
              deterministic (a HashMap, a clock, a field that is not saved), or it has changed without a new `VERSION`. \
@@ -402,8 +445,8 @@ fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), Str
         (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
         (Err(panic), _) => describe_panic(&*panic),
     };
-    tracing::error!("this member has stopped: {why}");
-    Err(why)
+    tracing::error!("this member has stopped: {reason}");
+    Err(reason)
 }
 
 fn describe_panic(panic: &dyn Any) -> String {

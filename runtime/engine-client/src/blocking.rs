@@ -16,6 +16,7 @@ impl Wake for Unpark {
     }
 }
 
+/// Runs `future` to completion, and parks the thread while the future is pending.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));

@@ -10,9 +10,10 @@ pub enum CallError {
     /// No member accepted the request, for example because of a timeout, overload or a size limit.
     #[error("not done: {0}")]
     NotDone(WhyNotDone),
+    /// No member responded in time. Contains the errors of the failed connections.
     #[error("not done: no member answered in time; {0}")]
     Unreachable(MemberErrors),
-    /// No member has ever answered, and every address fails [permanently](crate::MemberError::is_permanent).
+    /// No member has ever responded, and every address fails [permanently](crate::MemberError::is_permanent).
     #[error("not done: {0}")]
     Misconfigured(MemberErrors),
     /// An argument is invalid, so nothing was sent.
@@ -21,9 +22,10 @@ pub enum CallError {
     /// The operating system denied the client a resource, such as a thread.
     #[error("not done: {0}")]
     Io(io::Error),
-    /// The request was sent, but its answer did not arrive.
+    /// The request was sent, but its reply did not arrive.
     #[error("outcome unknown: {0}")]
     Unknown(WhyUnknown),
+    /// The client's background thread has failed while the request was in progress.
     #[error("outcome unknown: the client's background thread has failed")]
     Stopped,
 }

@@ -11,8 +11,8 @@ use std::{
 #[derive(Debug)]
 pub struct Monitor<T>(Arc<Mutex<State<T>>>);
 
-/// The updating side of the shared value. Dropping it ends all waits, so no future hangs after the background thread
-/// has ended.
+/// The updating side of the shared value. Dropping it wakes all waiters for good, so no future hangs after the
+/// background thread has exited.
 #[derive(Debug)]
 pub struct Publisher<T>(Monitor<T>);
 
@@ -30,6 +30,7 @@ struct WaiterId(u64);
 /// The waiter id reserved for streams, which wait through [`Monitor::poll`].
 const STREAM_WAITER: WaiterId = WaiterId(0);
 
+/// Creates the two sides of a shared value.
 pub fn monitor<T>(value: T) -> (Publisher<T>, Monitor<T>) {
     let state =
         Arc::new(Mutex::new(State { value, is_closed: false, wakers: BTreeMap::new(), last_waiter: STREAM_WAITER }));
@@ -37,6 +38,7 @@ pub fn monitor<T>(value: T) -> (Publisher<T>, Monitor<T>) {
 }
 
 impl<T> Monitor<T> {
+    /// Calls `read` with the current value, under the lock.
     pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
         read(&self.lock().value)
     }

@@ -1,6 +1,6 @@
-//! Changes the configuration of a running cluster. The client reads the leader's *membership*: the current configuration,
-//! with the disks that the leader knows. Then the client edits the membership, requests the change, and waits until the
-//! change is in force. A leader that is to be removed transfers its leadership first.
+//! Changes the configuration of a running cluster. The client reads the leader's *membership*: the current
+//! configuration, with the data directories that the leader knows. Then the client edits the membership, requests the
+//! change, and waits until the change is in force. A leader that is to be removed transfers its leadership first.
 
 use crate::{
     Tls,
@@ -17,13 +17,14 @@ use std::{collections::VecDeque, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The same for a change that has been refused for [`REPORT_DELAY`]. Each attempt costs the leader two TLS handshakes
-/// and two lines in its log.
+/// The retry delay for a change that the leader has kept rejecting for [`REPORT_DELAY`]. It is longer because each
+/// attempt costs the leader two TLS handshakes and two lines in its log.
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const PATIENCE_MIN: Nanos = Nanos::millis(50);
+/// The lower limit of [`Operator::leader_wait`].
+const LEADER_WAIT_MIN: Nanos = Nanos::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Nanos = Nanos::secs(1);
-/// A refusal that ends sooner is not worth a report.
+/// How long a change must keep being rejected before the [`Operator::on_wait`] callback is called.
 const REPORT_DELAY: Nanos = Nanos::secs(3);
 
 /// The reason why a configuration change has failed.
@@ -38,14 +39,16 @@ pub enum ChangeError {
     /// The edit is not valid for the current configuration. Nothing was changed.
     #[error("not done: {0}")]
     Edit(EditError),
-    /// The `check` of [`Operator::change_if`] has refused the change.
+    /// The `check` of [`Operator::change_if`] has rejected the change.
     #[error("not done: {0}")]
     CheckFailed(String),
-    /// The leader has refused the change.
+    /// The leader has rejected the change.
     #[error("not done: {0}")]
     Refused(Rejection),
+    /// The request did not reach the leader. Nothing was changed.
     #[error("not done: {leader} cannot be reached: {error}")]
     NotDelivered { leader: NodeId, error: MemberError },
+    /// Another change took effect instead of this one. Contains the epoch that is in force.
     #[error("not done: another change came first; epoch {0} is in force")]
     Superseded(Epoch),
     /// The outcome is unknown: the change might still take effect.
@@ -56,7 +59,9 @@ pub enum ChangeError {
 /// The cluster before and after an edit. The two memberships are equal if there was nothing to do.
 #[derive(Clone, Debug)]
 pub struct EditOutcome {
+    /// The membership that the edit was applied to.
     pub before: Membership,
+    /// The membership once the change was in force.
     pub after: Membership,
 }
 
@@ -77,10 +82,10 @@ pub struct Operator {
     /// The addresses passed to `connect`, and the client addresses of all known members. The address through which
     /// the leader was last found is first.
     endpoints: VecDeque<String>,
-    /// The errors of the members that did not answer when the membership was last read.
+    /// The errors of the members that did not respond when the membership was last read.
     errors: MemberErrors,
     /// How long to wait for the leader's membership: twice the duration of the last attempt.
-    patience: Nanos,
+    leader_wait: Nanos,
     clock: Clock,
     timeout: Nanos,
     /// When the current change times out.
@@ -89,13 +94,20 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Finds the cluster. `addresses` are the `host:port` of one or more members. `timeout` applies separately to
-    /// this call and to each later one.
+    /// Finds the cluster. `addresses` are the `host:port` of one or more members. `timeout` applies separately to this
+    /// call and to each later one.
+    ///
+    /// # Errors
+    /// Returns [`ChangeError::Invalid`] if there is no address or one is malformed, and [`ChangeError::Unreachable`] if
+    /// the addresses do not lead to one cluster in time.
     pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
         Self::with_tls(addresses, timeout, None)
     }
 
     /// Like [`Operator::connect`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    ///
+    /// # Errors
+    /// Fails like [`Operator::connect`].
     pub fn with_tls(
         addresses: impl IntoIterator<Item: ToString>,
         timeout: Duration,
@@ -112,7 +124,7 @@ impl Operator {
             tls,
             endpoints: endpoints.into(),
             errors: MemberErrors::default(),
-            patience: clock.now().since(started).times(2).max(PATIENCE_MIN),
+            leader_wait: clock.now().since(started).times(2).max(LEADER_WAIT_MIN),
             clock,
             timeout,
             deadline: Time::ZERO,
@@ -120,7 +132,7 @@ impl Operator {
         })
     }
 
-    /// If the leader refuses a change for some seconds, `report` gets the reason, once.
+    /// Sets a callback that is called once with the reason if the leader keeps rejecting a change for 3 seconds.
     pub fn on_wait(&mut self, report: fn(&str)) {
         self.on_wait = report;
     }
@@ -130,15 +142,18 @@ impl Operator {
     }
 
     /// Returns the leader's membership. If no leader is found, returns the membership with the highest epoch.
+    ///
+    /// # Errors
+    /// Returns [`ChangeError::Unreachable`] if no member responds.
     pub fn membership(&mut self) -> Result<Membership, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         loop {
             let result = self.poll_membership();
             let may_be_slow = match &result {
                 Ok(membership) => {
-                    membership.leader.is_some() && !is_from_leader(membership) && self.patience > FIRST_TIMEOUT
+                    membership.leader.is_some() && !is_from_leader(membership) && self.leader_wait > FIRST_TIMEOUT
                 }
-                Err(_) => self.has_met_silence(),
+                Err(_) => self.any_timed_out(),
             };
             if !may_be_slow || !self.wait_before_retry() {
                 return result;
@@ -146,11 +161,16 @@ impl Operator {
         }
     }
 
-    fn has_met_silence(&self) -> bool {
+    fn any_timed_out(&self) -> bool {
         self.errors.errors().any(|error| matches!(error, MemberError::TimedOut))
     }
 
-    /// The membership in which all new members of `edit` have joined as learners. Waits for that until the timeout.
+    /// Returns the membership in which all new members of `edit` have joined as learners. Waits for that until the
+    /// timeout.
+    ///
+    /// # Errors
+    /// Returns [`ChangeError::Edit`] if a new member has not joined in time, and otherwise fails like
+    /// [`Operator::membership`].
     pub fn membership_for(&mut self, edit: &Edit) -> Result<Membership, ChangeError> {
         let deadline = self.clock.now() + self.timeout;
         loop {
@@ -178,8 +198,8 @@ impl Operator {
 
     fn poll_membership(&mut self) -> Result<Membership, ChangeError> {
         let started = self.clock.now();
-        let result = self.race_for_membership(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
-        self.patience = self.clock.now().since(started).times(2).max(PATIENCE_MIN);
+        let result = self.race_for_membership(self.leader_wait.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
+        self.leader_wait = self.clock.now().since(started).times(2).max(LEADER_WAIT_MIN);
         result
     }
 
@@ -187,21 +207,21 @@ impl Operator {
         let cluster = self.cluster;
         let tls = self.tls.clone();
         let mut newest = None::<Membership>;
-        let ask = move |endpoint: &str| {
+        let query = move |endpoint: &str| {
             membership_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
         };
-        let mut race = Race::new(self.endpoints.clone(), ask.clone());
+        let mut race = Race::new(self.endpoints.clone(), query.clone());
         self.errors.0.clear();
-        while let Some((endpoint, answer)) = race.next() {
-            let membership = match answer {
+        while let Some((endpoint, result)) = race.next() {
+            let membership = match result {
                 Ok(membership) => membership,
-                Err(why) => {
-                    self.errors.push(&endpoint, why);
+                Err(error) => {
+                    self.errors.push(&endpoint, error);
                     continue;
                 }
             };
             let known_count = self.endpoints.len();
-            for address in membership.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
+            for address in membership.voters.values().filter_map(|voter| voter.addresses.client.as_ref()) {
                 if !self.endpoints.contains(address) {
                     self.endpoints.push_back(address.clone());
                 }
@@ -213,21 +233,27 @@ impl Operator {
                 return Ok(membership);
             }
             newest = if is_outdated { newest } else { Some(membership) };
-            self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), ask.clone()));
-            race.finish_within(self.patience);
+            self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), query.clone()));
+            race.finish_within(self.leader_wait);
         }
         newest.ok_or_else(|| ChangeError::Unreachable(self.errors.clone().into()))
     }
 
-    /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
-    /// a new disk that is still catching up, or an election in progress. With `force`, the change is made even if
-    /// the resulting cluster could not survive the failure of a new disk.
+    /// Carries out `edit`. A rejected change is retried until the timeout, because the cause might be transient, such
+    /// as a new member that is still catching up, or an election in progress. With `force`, the change is made even if
+    /// the resulting cluster could not survive the failure of a new member.
+    ///
+    /// # Errors
+    /// After [`ChangeError::Unknown`], the change may still take effect. After any other error, it was not made.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<EditOutcome, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
     }
 
-    /// Like [`Operator::change`], but gives up if `check` refuses the change. `check` is called before the first
+    /// Like [`Operator::change`], but gives up if `check` rejects the change. `check` is called before the first
     /// proposal in each epoch, because another change may come first.
+    ///
+    /// # Errors
+    /// Returns [`ChangeError::CheckFailed`] with the error of `check`, and otherwise fails like [`Operator::change`].
     pub fn change_if(
         &mut self,
         edit: &Edit,
@@ -242,7 +268,7 @@ impl Operator {
         loop {
             let membership = match self.poll_membership() {
                 Ok(membership) => membership,
-                Err(_) if self.has_met_silence() && self.wait_before_retry() => continue,
+                Err(_) if self.any_timed_out() && self.wait_before_retry() => continue,
                 Err(error) => return Err(error),
             };
             let before = initial.take().filter(|initial| initial.in_force.epoch == membership.in_force.epoch);
@@ -272,19 +298,19 @@ impl Operator {
             if !self.wait_for(if report_at.is_some() { RETRY_INTERVAL } else { SLOW_RETRY_INTERVAL }) {
                 return Err(retryable_error);
             }
-            if let ChangeError::Refused(Rejection::NoChange(why)) = &retryable_error
-                && report_at.take_if(|at| self.clock.now() >= *at).is_some()
+            if let ChangeError::Refused(Rejection::NoChange(reason)) = &retryable_error
+                && report_at.take_if(|time| self.clock.now() >= *time).is_some()
             {
-                (self.on_wait)(why);
+                (self.on_wait)(reason);
             }
         }
     }
 
-    /// Asks the leader that reported `membership` to propose the change. Fails only if the change was certainly not
-    /// proposed.
+    /// Requests that the leader that reported `membership` propose the change. Fails only if the change was certainly
+    /// not proposed.
     fn propose(&mut self, membership: &Membership, change: &Change, force: bool) -> Result<(), ChangeError> {
         let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
-        match self.ask_leader(&ClientRequest::new(0, request.at(membership.node))) {
+        match self.send_to_leader(&ClientRequest::new(0, request.at(membership.node))) {
             Ok(ClientResponse::Rejected { rejection, .. }) if rejection.rules_out_execution() => {
                 Err(ChangeError::Refused(rejection))
             }
@@ -293,7 +319,7 @@ impl Operator {
         }
     }
 
-    fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+    fn send_to_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
         let time_left = self.deadline.since(self.clock.now()).max(FIRST_TIMEOUT);
         query_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
     }
@@ -315,13 +341,14 @@ impl Operator {
                     ChangeProgress::Pending
                         if should_propose_again && epoch < change.epoch && is_from_leader(&membership) =>
                     {
-                        // Even if this proposal is refused, an earlier one may take effect. Only the membership shows the
-                        // outcome.
+                        // Even if this proposal is rejected, an earlier one may take effect. Only the membership shows
+                        // the outcome.
                         _ = self.propose(&membership, change, force);
                         proposed_at = self.clock.now();
                     }
                     ChangeProgress::Pending => {}
-                    // A leader that has become a reader hands over at once. Its site is needed until then.
+                    // A leader that is no longer a voter hands over its leadership at once. Wait for that, because it
+                    // must not be switched off before.
                     ChangeProgress::Done
                         if membership.leader.is_some_and(|id| !membership.in_force.draft.voters().contains(id))
                             && self.clock.now() + FIRST_TIMEOUT < self.deadline => {}
@@ -355,13 +382,13 @@ impl Operator {
 /// The leader's membership, if the member at `target` can get it, and otherwise that member's own.
 fn membership_through(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<Membership, MemberError> {
     let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
-    let mut ask = |body: Body| match connection.send_request(&ClientRequest::new(0, body))? {
+    let mut query = |body: Body| match connection.send_request(&ClientRequest::new(0, body))? {
         ClientResponse::Membership { membership, .. } => Ok(*membership),
         other => Err(MemberError::from_response(other)),
     };
-    let own = ask(Admin::Membership.into())?;
+    let own = query(Admin::Membership.into())?;
     let relayed =
-        own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Membership.at(leader)).ok());
+        own.leader.filter(|leader| *leader != own.node).and_then(|leader| query(Admin::Membership.at(leader)).ok());
     Ok(relayed.filter(|membership| membership.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
 }
 

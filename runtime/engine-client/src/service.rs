@@ -21,15 +21,17 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 pub struct EncodedReply {
     /// For a read, the revision that it saw. For a write, the revision that it created.
     pub revision: Revision,
+    /// The reply, as the service encodes it.
     pub reply: Bytes,
 }
 
 impl EncodedReply {
+    /// Converts the outcome of an operation. Fails unless the outcome is [`Outcome::Done`].
     pub fn of(outcome: Outcome) -> Result<Self, CallError> {
         match outcome {
             Outcome::Done { revision, reply } => Ok(Self { revision, reply }),
-            Outcome::NotDone { why } => Err(CallError::NotDone(why)),
-            Outcome::Unknown { why } => Err(CallError::Unknown(why)),
+            Outcome::NotDone { why: reason } => Err(CallError::NotDone(reason)),
+            Outcome::Unknown { why: reason } => Err(CallError::Unknown(reason)),
         }
     }
 }
@@ -42,32 +44,34 @@ pub struct ServiceClient {
 }
 
 impl ServiceClient {
+    /// Starts the background thread. `timeout` applies to each request. The client connects on the first request.
     pub fn new(addresses: &[String], timeout: Duration, tls: Option<Tls>) -> Result<Self, CallError> {
         let addresses = parse_addresses(addresses, tls.is_some()).map_err(CallError::Invalid)?;
         let worker = Arc::new(Worker::start(&addresses, ClientOptions::default(), tls)?);
         Ok(Self { worker, timeout: timeout.into() })
     }
 
-    /// A write is executed at most once, and a read is linearizable.
+    /// Sends a request and waits for its reply. A write is executed at most once, and a read is linearizable.
     pub async fn send(&self, access: Access, request: Bytes) -> Result<EncodedReply, CallError> {
         let mode = if access == Access::Write { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
         EncodedReply::of(self.worker.call(mode, request, self.timeout).await?)
     }
 
-    /// Waits for the first event of an empty watch after the revision `seen`, at whichever member works.
+    /// Waits until the service has a revision above `seen`. It uses a watch without keys, which survives a failover.
     pub async fn changed(&self, seen: Revision) -> Result<(), CallError> {
         let (id, events) = self.worker.watch(Bytes::new(), seen.next())?;
         let _open = OpenWatch(&self.worker, id);
         match events.wait(VecDeque::pop_front).await {
             Some(WatchEvent::Events { .. }) => Ok(()),
-            Some(WatchEvent::Ended { why: WatchEnd::Rejected(why), .. }) => {
-                Err(CallError::NotDone(WhyNotDone::Refused(why)))
+            Some(WatchEvent::Ended { why: WatchEnd::Rejected(rejection), .. }) => {
+                Err(CallError::NotDone(WhyNotDone::Refused(rejection)))
             }
             Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => Err(CallError::CLOSED),
         }
     }
 }
 
+/// Cancels the watch when it is dropped.
 struct OpenWatch<'a>(&'a Worker, TaskId);
 
 impl Drop for OpenWatch<'_> {

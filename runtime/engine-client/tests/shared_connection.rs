@@ -1,5 +1,5 @@
-//! Tests of two client sessions that share a connection. The driver calls each of its sessions a *lane*. A scripted
-//! node decides which lane gets answers.
+//! Tests of two client sessions that share a connection. The driver keeps each session in a *slot*. A scripted node
+//! decides which slot gets responses.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -39,7 +39,7 @@ impl Node {
         Self { listener, peers: Vec::new(), cluster: ClusterId(1) }
     }
 
-    /// Accepts connections and reads requests. Answers registrations, and stores writes without answering them.
+    /// Accepts connections and reads requests. Responds to registrations, and stores writes without responding to them.
     fn run_iteration(&mut self) {
         while let Ok((socket, _)) = self.listener.accept() {
             socket.set_nonblocking(true).unwrap();
@@ -86,7 +86,7 @@ impl Peer {
         self.socket.write_all(&chunks).unwrap();
     }
 
-    /// Answers the first pending write of the session `target`.
+    /// Responds to the first pending write of the session `target`.
     fn respond(&mut self, target: SessionId) {
         let index = self.writes.iter().position(|(session, _)| *session == target).expect("a write is pending");
         let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = self.writes.remove(index) else {
@@ -118,25 +118,25 @@ fn a_slot_ignores_messages_from_a_connection_that_it_has_left() {
     let submit = |driver: &mut Driver| driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
     let operations = [submit(&mut driver), submit(&mut driver)];
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
-    assert_eq!(node.peers.len(), 1, "both lanes share a connection");
+    assert_eq!(node.peers.len(), 1, "both slots share a connection");
     let [(ignored_session, _), (served_session, _)] = node.peers[0].writes[..] else { unreachable!() };
     node.peers[0].respond(served_session);
     let mut pending = operations.to_vec();
     run_until(&mut driver, &mut node, |driver, _| {
-        driver.completions().for_each(|ended| pending.retain(|operation| *operation != ended.operation));
+        driver.completions().for_each(|finished| pending.retain(|operation| *operation != finished.operation));
         pending.len() == 1
     });
 
-    // The node keeps sending responses to the served lane. The ignored lane gets none, so it leaves the connection,
+    // The node keeps sending responses to the served slot. The ignored slot gets none, so it leaves the connection,
     // and must not use that connection again.
     run_until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served_session.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored_session)
     });
-    assert_eq!(driver.connections(), 2, "the other lane has kept the first connection");
+    assert_eq!(driver.connections(), 2, "the other slot has kept the first connection");
 
-    // The node refuses the earlier attempt, on the old connection. If the client took this refusal for the answer to
-    // its current attempt, the operation would end.
+    // The node rejects the earlier attempt, on the old connection. If the client mistook this rejection for the
+    // response to its current attempt, the operation would fail.
     let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
         unreachable!()
     };
@@ -201,17 +201,17 @@ fn all_slots_stay_with_the_cluster_that_one_of_them_has_found() {
     submit(&mut driver, Nanos::secs(30));
     run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
 
-    // Another cluster takes over the address of the node before the second lane has connected.
+    // Another cluster takes over the address of the node before the second slot has connected.
     node.cluster = ClusterId(2);
     node.peers.clear();
     let second = submit(&mut driver, Nanos::millis(200));
     let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
-        completion = driver.completions().find(|ended| ended.operation == second);
+        completion = driver.completions().find(|finished| finished.operation == second);
         completion.is_some()
     });
-    let Outcome::NotDone { why } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
-    assert!(why.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{why}");
+    let Outcome::NotDone { why: reason } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
+    assert!(reason.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{reason}");
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the other cluster was asked to write");
 }
 

@@ -34,14 +34,21 @@ impl Election {
 
     /// Waits until this client is the leader. Other clients then see `value`. Dropping the future withdraws the
     /// candidacy.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotObtained`] if the wait times out, or if the leadership is lost before this call
+    /// returns. The same error is returned if unrelated data is stored under the election's name.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
         let mut lock = self.0.clone();
         lock.target.value = Bytes::copy_from_slice(value.as_ref());
         lock.acquire().await.map(Leadership)
     }
 
-    /// The current leader, if there is one. Like [`Election::campaign`], this method fails if unrelated data is stored
-    /// under the election's name.
+    /// Returns the current leader, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. Returns
+    /// [`StoreError::NotObtained`] if unrelated data is stored under the election's name.
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
         let prefix = [name, b"/"].concat();
@@ -52,10 +59,13 @@ impl Election {
             OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
             _ => None,
         });
-        leader.await?.map_err(|why| StoreError::NotObtained(WhyNotObtained::Impossible(why)))
+        leader.await?.map_err(|reason| StoreError::NotObtained(WhyNotObtained::Impossible(reason)))
     }
 
     /// Follows the election: reports the current leader, and then each later one.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or was created without a cluster.
     pub fn observe(&self) -> Result<Leaders, StoreError> {
         let recipe = RunningRecipe::start(&self.0.store, Progress::default(), |_| Observer::new(&self.0.target.name))?;
         Ok(Leaders { recipe, has_ended: false })
@@ -68,8 +78,11 @@ impl Election {
 pub struct Leadership(pub(crate) LockGuard);
 
 impl Leadership {
-    /// Replaces the value that others see, and returns the revision of the write. After an error other than
-    /// [`StoreError::LeadershipLost`], this client still leads, with the previous value.
+    /// Replaces the value that other clients see, and returns the revision of the write.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::LeadershipLost`] if this client is no longer the leader. After any other error, this
+    /// client still leads, with the previous value.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
         self.0.lease.proclaim(value.as_ref(), self.token()).await
     }
@@ -121,7 +134,11 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Waits until the leader or its value changes. The first call returns the current leader.
+    /// Waits until the leader or its value changes. The first call returns the current leader. Returns `None` after an
+    /// error.
+    ///
+    /// # Errors
+    /// Fails if the store was closed, or if the election can no longer be observed.
     pub async fn next(&mut self) -> Option<Result<Option<Leader>, StoreError>> {
         poll_fn(|context| self.poll_leader(context)).await
     }

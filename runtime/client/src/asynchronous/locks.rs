@@ -1,6 +1,6 @@
 //! Locks, semaphores, and self-renewing leases. Each is implemented by a *recipe*: a state machine from
-//! `iosdb_store::recipes`, which runs on the background thread. The types here wait for the recipes' reports. A *claim*
-//! is the recipe that acquires and holds a lease, and optionally a lock with that lease.
+//! `iosdb_store::recipes`, which runs on the background thread. The types here wait for the recipes' reports.
+//! [`LockRequest`] is the recipe that acquires and holds a lease, and optionally a lock with that lease.
 
 use super::Store;
 use crate::{
@@ -24,7 +24,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 const DEFAULT_TTL: Nanos = Nanos::secs(10);
 
-/// A lock or a semaphore that is not held yet. Clients get it in the order in which they asked for it.
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they requested it.
 #[derive(Clone, Debug)]
 #[must_use = "`acquire` takes the lock"]
 pub struct Lock {
@@ -45,12 +45,17 @@ impl Lock {
     }
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by `limit`. The default is to wait forever.
+    /// cluster's response is still limited by the store's timeout, not by `limit`. The default is to wait forever.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self { wait_timeout: limit.into(), ..self }
     }
 
     /// Waits until the lock is held. Dropping the future removes this client from the lock's queue.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotObtained`] if the wait times out, or if the lock is lost before this call returns. The
+    /// same error is returned if unrelated data is stored under the lock's name. Returns [`StoreError::Invalid`] if a
+    /// semaphore does not have 1 to 1000 permits.
     pub async fn acquire(self) -> Result<LockGuard, StoreError> {
         let permits = self.target.permits;
         if !(1..=PERMITS_MAX).contains(&permits) {
@@ -119,12 +124,12 @@ impl Lease {
         let now = Clock::default().now();
         let value = target.as_ref().map(|target| target.value.clone()).unwrap_or_default();
         let options = LockRequestOptions { target, ttl, acquire_deadline: now + wait_timeout.max(store.timeout) };
-        let claim = |seed| LockRequestWithDeadline {
-            claim: LockRequest::new(options, seed),
+        let make_recipe = |seed| LockRequestWithDeadline {
+            request: LockRequest::new(options, seed),
             wait_deadline: now + wait_timeout,
             is_queued: false,
         };
-        let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, claim)?;
+        let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, make_recipe)?;
         let outcome = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
         let Holding { lease, fence, .. } = recipe.progress.wait(outcome).await.unwrap_or(Err(StoreError::CLOSED))?;
         Ok((Self { recipe, id: lease }, fence))
@@ -165,10 +170,10 @@ impl Lease {
     }
 }
 
-/// A claim that gives up at `wait_deadline`, but not before the cluster has answered that other clients are ahead in
-/// the queue. So a timeout of zero still acquires a free lock.
+/// A lock request that gives up at `wait_deadline`, but not before the cluster has reported that other clients are
+/// ahead in the queue. So a timeout of zero still acquires a free lock.
 struct LockRequestWithDeadline {
-    claim: LockRequest,
+    request: LockRequest,
     wait_deadline: Time,
     is_queued: bool,
 }
@@ -176,7 +181,7 @@ struct LockRequestWithDeadline {
 impl Recipe for LockRequestWithDeadline {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let first_new = out.len();
-        self.claim.step(now, input, out);
+        self.request.step(now, input, out);
         for output in &out[first_new..] {
             match output {
                 RecipeOutput::Report(Report::Waiting { .. }) => self.is_queued = true,
@@ -189,7 +194,7 @@ impl Recipe for LockRequestWithDeadline {
         if self.is_queued && self.wait_deadline <= now {
             self.is_queued = false;
             let first_new = out.len();
-            self.claim.step(now, RecipeInput::Release, out);
+            self.request.step(now, RecipeInput::Release, out);
             for output in &mut out[first_new..] {
                 if let RecipeOutput::Report(Report::Ended(end)) = output {
                     *end = End::TimedOut;
@@ -200,14 +205,14 @@ impl Recipe for LockRequestWithDeadline {
 
     fn deadline(&self) -> Option<Time> {
         Time::earlier(
-            self.claim.deadline(),
+            self.request.deadline(),
             (self.is_queued && self.wait_deadline < Time::NEVER).then_some(self.wait_deadline),
         )
     }
 }
 
-/// A recipe on the background thread. Dropping this handle releases the recipe's lock or lease, or its place in the
-/// queue.
+/// A recipe on the background thread. Dropping this handle releases the recipe's lock or lease, or removes it from the
+/// lock's queue.
 #[derive(Debug)]
 pub(super) struct RunningRecipe {
     worker: Arc<Worker>,
@@ -239,8 +244,8 @@ impl Drop for RunningRecipe {
     }
 }
 
-/// Publishes a recipe's reports. Dropping it marks the claim as not held, so that no lock appears to be held after the
-/// background thread panics.
+/// Publishes a recipe's reports. Dropping it marks the lock or lease as not held, so that no lock appears to be held
+/// after the background thread panics.
 struct Reporter(Publisher<Progress>);
 
 impl Reporter {
@@ -261,12 +266,12 @@ impl Drop for Reporter {
 /// The state accumulated from a recipe's reports.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Set while the claim is held.
+    /// Set while the lock or lease is held.
     pub holding: Option<Holding>,
     is_at_risk: bool,
-    /// The latest reason why the claim had to wait.
+    /// The latest reason why the lock request had to wait.
     blocked_by: Option<WhyNotObtained>,
-    /// The value of the claim's key. The leader of an election can replace this value, which is called a proclamation.
+    /// The value of the lock's key. The leader of an election can replace this value, which is called a proclamation.
     pub value: Bytes,
     /// The revision of the last successful proclamation.
     pub proclaimed_revision: Option<Revision>,
@@ -291,7 +296,7 @@ impl Progress {
             Report::Waiting { predecessor } => {
                 self.blocked_by = Some(WhyNotObtained::Busy { predecessor: predecessor.to_vec() })
             }
-            Report::Retrying { why } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(why)),
+            Report::Retrying { why: reason } => self.blocked_by = Some(WhyNotObtained::RequestsFailed(reason)),
             Report::Held(holding) => {
                 self.holding = Some(holding);
                 self.is_at_risk = false;
@@ -301,8 +306,8 @@ impl Progress {
                 self.is_at_risk = true;
             }
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
-            Report::NotProclaimed { why } => {
-                self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(why))))
+            Report::NotProclaimed { why: reason } => {
+                self.finish_proclamation(Err(StoreError::NotDone(WhyNotDone::Refused(reason))))
             }
             Report::Leader(leader) => self.leader = Some(leader),
             Report::Ended(end) => {
@@ -322,12 +327,12 @@ impl Progress {
         result.update(|result| *result = Some(outcome));
     }
 
-    /// The error to return to a waiting caller. `None` until the recipe has ended.
+    /// The error to return to a waiting caller. `None` while the recipe is still active.
     pub fn error(&self) -> Option<StoreError> {
         Some(StoreError::NotObtained(match self.end.as_ref()? {
             End::Released => return Some(StoreError::CLOSED),
             End::Lost => WhyNotObtained::Lost,
-            End::Failed(why) => WhyNotObtained::Impossible(why.clone()),
+            End::Failed(reason) => WhyNotObtained::Impossible(reason.clone()),
             End::TimedOut => self.blocked_by.clone().unwrap_or(WhyNotObtained::NoAnswer),
         }))
     }

@@ -19,7 +19,7 @@ use std::{
 const CHANGES_PER_YIELD: u32 = 128;
 
 /// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.
-/// Dropping the stream ends the watch.
+/// Dropping the stream cancels the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, unless the changes of a single revision are larger than that.
 /// The stream ends after its first error, for example when the store was closed or compaction has discarded the next
@@ -41,13 +41,20 @@ impl Watch {
         Ok(Self { worker, id, batches, changes: VecDeque::new(), changes_since_yield: 0, has_ended: false })
     }
 
-    /// Waits for the next change.
+    /// Waits for the next change. Returns `None` after an error.
+    ///
+    /// # Errors
+    /// Fails if the store was closed, or if the cluster rejects the watch, for example because compaction has discarded
+    /// the next change.
     pub async fn next(&mut self) -> Option<Result<Change, StoreError>> {
         poll_fn(|context| self.poll_change(context)).await
     }
 
     /// Waits for the next change, and returns it together with those that came in the same message. A batch ends with
     /// the last change of a revision.
+    ///
+    /// # Errors
+    /// Fails like [`Watch::next`].
     pub async fn next_batch(&mut self) -> Option<Result<Vec<Change>, StoreError>> {
         Some(self.next().await?.map(|first| [first].into_iter().chain(self.changes.drain(..)).collect()))
     }

@@ -6,7 +6,7 @@ use iosdb_core::{LeaseId, Revision};
 use iosdb_store::recipes::{Fence, Leader};
 use std::{ops::Deref, time::Duration};
 
-/// A lock or a semaphore that is not held yet. Clients get it in the order in which they asked for it.
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they requested it.
 #[derive(Clone, Debug)]
 #[must_use = "`acquire` takes the lock"]
 pub struct Lock(pub(super) asynchronous::Lock);
@@ -18,13 +18,18 @@ impl Lock {
     }
 
     /// Sets how long to wait for the lock to become free. The default is to wait forever. With zero, the lock is
-    /// acquired only if it is free now. The wait for each answer of the cluster is limited by the store's timeout, not
-    /// by `limit`.
+    /// acquired only if it is free now. The wait for each response of the cluster is limited by the store's timeout,
+    /// not by `limit`.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self(self.0.wait_timeout(limit))
     }
 
     /// Waits until the lock is held.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotObtained`] if the wait times out, or if the lock is lost before this call returns. The
+    /// same error is returned if unrelated data is stored under the lock's name. Returns [`StoreError::Invalid`] if a
+    /// semaphore does not have 1 to 1000 permits.
     pub fn acquire(self) -> Result<LockGuard, StoreError> {
         block_on(self.0.acquire()).map(LockGuard::new)
     }
@@ -122,17 +127,27 @@ impl Election {
     }
 
     /// Waits until this client is the leader. Other clients then see `value`.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotObtained`] if the wait times out, or if the leadership is lost before this call
+    /// returns. The same error is returned if unrelated data is stored under the election's name.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
         block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
     }
 
-    /// The current leader, if there is one. Like [`Election::campaign`], this method fails if unrelated data is stored
-    /// under the election's name.
+    /// Returns the current leader, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. Returns
+    /// [`StoreError::NotObtained`] if unrelated data is stored under the election's name.
     pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
         block_on(self.0.leader())
     }
 
     /// Follows the election: reports the current leader, and then each later one.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or was created without a cluster.
     pub fn observe(&self) -> Result<Leaders, StoreError> {
         self.0.observe().map(Leaders)
     }
@@ -144,8 +159,11 @@ impl Election {
 pub struct Leadership(LockGuard);
 
 impl Leadership {
-    /// Replaces the value that others see, and returns the revision of the write. After an error other than
-    /// [`StoreError::LeadershipLost`], this client still leads, with the previous value.
+    /// Replaces the value that other clients see, and returns the revision of the write.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::LeadershipLost`] if this client is no longer the leader. After any other error, this
+    /// client still leads, with the previous value.
     pub fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
         block_on(self.0.lease.0.proclaim(value.as_ref(), self.token()))
     }

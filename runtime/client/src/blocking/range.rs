@@ -27,44 +27,69 @@ impl Range {
         Self(self.0.limit(limit))
     }
 
-    /// Whether a watch also reports the value before each change.
+    /// Sets whether a watch also reports the value before each change. The default is `false`.
     pub fn previous_values(self, previous: bool) -> Self {
         Self(self.0.previous_values(previous))
     }
 
     /// Watches the keys, starting with the changes made at `revision`. `at` and `limit` do not apply.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or was created without a cluster. Errors from the cluster, such as a compacted
+    /// `revision`, are returned by the watch itself.
     pub fn watch_from(self, revision: Revision) -> Result<Watch, StoreError> {
         self.0.watch_from(revision).map(Watch)
     }
 
-    /// Reads the range one request at a time, so that it need not fit into memory.
+    /// Reads the range one request at a time, so that it need not fit into memory. `part` selects whether the pages
+    /// contain entries, only keys, or only counts.
     pub fn pages(self, part: Part) -> Pages {
         Pages(self.0.pages(part))
     }
 
     /// Reads keys and values, in the order of the keys.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. A read at a compacted or
+    /// future revision is rejected.
     pub fn entries(self) -> Result<Vec<Entry>, StoreError> {
         block_on(self.0.entries())
     }
 
     /// Reads the keys, in order.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. A read at a compacted or
+    /// future revision is rejected.
     pub fn keys(self) -> Result<Vec<Vec<u8>>, StoreError> {
         block_on(self.0.keys())
     }
 
     /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
     /// [`Range::limit`] sets the maximum number of changes.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read.
     pub fn history(self) -> Result<Vec<PastChange>, StoreError> {
         block_on(self.0.history())
     }
 
     /// Counts the keys.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. A read at a compacted or
+    /// future revision is rejected.
     pub fn count(self) -> Result<u64, StoreError> {
         block_on(self.0.count())
     }
 
-    /// Deletes any number of keys, with at most `batch_keys` in one request. Only each request is atomic. `on_batch`
-    /// gets the number of keys and the revision of each. Returns the last revision.
+    /// Deletes any number of keys, at most `batch_keys` per request. Each request is atomic, but the whole deletion is
+    /// not. After each request, `on_batch` is called with the number of deleted keys and the revision. Returns the last
+    /// revision.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if `batch_keys` is zero, or if [`Range::at`] or [`Range::limit`] was set.
+    /// Otherwise fails like [`Range::delete`], and the keys of earlier requests stay deleted.
     pub fn delete_in_batches(
         self,
         batch_keys: u32,
@@ -74,13 +99,18 @@ impl Range {
     }
 
     /// Deletes the keys atomically, and returns their number.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed. Returns [`StoreError::Invalid`] if [`Range::at`] was set. If there are too
+    /// many keys for one request, use [`Range::delete_in_batches`].
     pub fn delete(self) -> Result<u64, StoreError> {
         block_on(self.0.delete())
     }
 }
 
 /// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
-/// `next` waits for the next change. Dropping the iterator ends the watch.
+/// `next` waits for the next change. Dropping the iterator cancels the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, unless the changes of a single revision are larger than that.
 /// The iterator ends after an error. An error means that the store was closed, or that a compaction has discarded the
@@ -89,9 +119,15 @@ impl Range {
 pub struct Watch(pub(super) asynchronous::Watch);
 
 impl Watch {
-    /// Returns the changes of the next message, which ends with the last change of a revision. Waits like
-    /// [`std::thread::park_timeout`]: the batch is empty after `timeout`, after another thread has unparked this one,
-    /// and sometimes for no reason.
+    /// Returns the changes of the next message, which ends with the last change of a revision. Returns `None` after an
+    /// error.
+    ///
+    /// This method waits like [`std::thread::park_timeout`]: the batch is empty after `timeout`, after another thread
+    /// has unparked this one, and after a spurious wakeup.
+    ///
+    /// # Errors
+    /// Fails if the store was closed, or if the cluster rejects the watch, for example because compaction has discarded
+    /// the next change.
     pub fn next_batch(&mut self, timeout: Duration) -> Option<Result<Vec<Change>, StoreError>> {
         match park_once_for(self.0.next_batch(), timeout) {
             Poll::Ready(batch) => batch,

@@ -22,18 +22,26 @@ use std::time::{Duration, SystemTime};
 
 /// The key-value store of one cluster. Clones are cheap, and share one session. Reads are linearizable by default.
 ///
-/// Each call blocks its thread until its own answer arrives. On tokio, use [`asynchronous::Store`].
+/// Each call blocks its thread until its own reply arrives. On tokio, use [`asynchronous::Store`].
 #[derive(Clone, Debug)]
 pub struct Store(asynchronous::Store);
 
 impl Store {
     /// Creates a client. `addresses` are the `host:port` of one or more members. The client connects on the first call.
     /// A request fails if it takes longer than `timeout`.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if there is no address, or an address is invalid. Returns [`StoreError::Io`] if
+    /// the operating system cannot provide a resource, such as the background thread.
     pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
         asynchronous::Store::new(addresses, timeout).map(Self)
     }
 
     /// Like [`Store::new`], but with custom limits and retry intervals.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if there is no address, or an address or an option is invalid. Returns
+    /// [`StoreError::Io`] if the operating system cannot provide a resource, such as the background thread.
     pub fn with_options(
         addresses: impl IntoIterator<Item: ToString>,
         timeout: Duration,
@@ -43,6 +51,10 @@ impl Store {
     }
 
     /// Like [`Store::with_options`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if there is no address, or an address or an option is invalid. Returns
+    /// [`StoreError::Io`] if the operating system cannot provide a resource, such as the background thread.
     pub fn with_tls(
         addresses: impl IntoIterator<Item: ToString>,
         timeout: Duration,
@@ -71,16 +83,28 @@ impl Store {
     }
 
     /// Reads a key. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
         block_on(self.0.get(key))
     }
 
     /// Writes a key and returns the revision of the write.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
         block_on(self.0.put(key, value))
     }
 
-    /// Writes a key that is deleted when the lease ends.
+    /// Writes a key that is deleted when `lease` expires or is revoked. Returns the revision of the write.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed. The write is rejected with
+    /// [`ExecutionError::LeaseNotFound`](crate::ExecutionError::LeaseNotFound) if the lease no longer exists.
     pub fn put_with_lease(
         &self,
         key: impl AsRef<[u8]>,
@@ -91,11 +115,19 @@ impl Store {
     }
 
     /// Writes a key if it does not exist. Returns whether the key was written.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, StoreError> {
         block_on(self.0.put_if_absent(key, value))
     }
 
     /// Writes a key if its value is `expected`. Returns whether the key was written.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -106,38 +138,61 @@ impl Store {
     }
 
     /// Deletes a key. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, StoreError> {
         block_on(self.0.delete(key))
     }
 
-    /// Adds `by` to the key's value, which must be a decimal number, and returns the sum. A missing key counts as 0.
-    pub fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
-        block_on(self.0.increment(key, by))
+    /// Adds `amount` to the key's value, which must be a decimal number, and returns the sum. A missing key counts
+    /// as 0.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed. The write is rejected if the value is not a 64-bit decimal integer, or if
+    /// the sum overflows.
+    pub fn increment(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, StoreError> {
+        block_on(self.0.increment(key, amount))
     }
 
-    /// Executes a transaction atomically. It is refused with `TooLarge` if the data that it reads does not fit into
-    /// one reply.
+    /// Executes a transaction atomically. A false condition is not an error: see [`Committed::succeeded`].
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed. The transaction is rejected with
+    /// [`ExecutionError::TooLarge`](crate::ExecutionError::TooLarge) if the data that it reads does not fit into one
+    /// reply.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         block_on(self.0.commit(transaction))
     }
 
-    /// Executes one operation, and returns its result with the revision. As in a transaction, the data that it reads
-    /// must fit into one reply.
+    /// Executes one operation, and returns its result with the revision.
+    ///
+    /// # Errors
+    /// Fails like [`Store::commit`]. In particular, the data that the operation reads must fit into one reply.
     pub fn execute(&self, operation: impl Into<transaction::Operation>) -> Result<Executed, StoreError> {
         block_on(self.0.execute(operation))
     }
 
-    /// Executes operations concurrently, each as a request of its own. Returns their results in the same order.
+    /// Executes operations concurrently, each as a separate request, so the group is not atomic. Returns their results
+    /// in the same order. Each can fail like [`Store::execute`].
     pub fn execute_all(&self, operations: Vec<transaction::Operation>) -> Vec<Result<Executed, StoreError>> {
         block_on(self.0.execute_all(operations))
     }
 
     /// Sends a request that the crate `iosdb-store` has encoded, such as a line of text commands or a step of an undo.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Invalid`] if `request` is malformed. Also fails if no member accepts the request or
+    /// responds in time. If the store rejects the request while executing it, [`EncodedReply::outcomes`] returns that
+    /// error.
     pub fn send(&self, request: impl Into<Bytes>) -> Result<EncodedReply, StoreError> {
         block_on(self.0.send(request))
     }
 
-    /// Selects one key, the keys between two bounds, or all keys from one on.
+    /// Selects one key, the keys between two bounds, or all keys from a given key onward.
     pub fn select(&self, keys: Keys<'_>) -> Range {
         Range(self.0.select(keys))
     }
@@ -154,11 +209,19 @@ impl Store {
 
     /// Watches the keys that begin with `prefix`, from the first change after this call. To miss no change, start the
     /// watch first and then read the keys.
+    ///
+    /// # Errors
+    /// This call reads the current revision, so it can fail like [`Store::get`]. It also fails if the store was created
+    /// without a cluster.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, StoreError> {
         block_on(self.0.watch(prefix)).map(Watch)
     }
 
-    /// Watches the keys that begin with `prefix`, starting with the changes of this revision.
+    /// Watches the keys that begin with `prefix`, starting with the changes made at `revision`.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or was created without a cluster. Errors from the cluster, such as a compacted
+    /// `revision`, are returned by the watch itself.
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
         self.0.watch_from(prefix, revision).map(Watch)
     }
@@ -168,77 +231,121 @@ impl Store {
         HistoryPages(self.0.changes(query))
     }
 
-    /// The last `limit` changes of a key, newest first. The key's last write is available even after a compaction.
+    /// Returns the last `limit` changes of a key, newest first. The key's last write is available even after a
+    /// compaction.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read.
     pub fn history(&self, key: impl AsRef<[u8]>, limit: u32) -> Result<Vec<PastChange>, StoreError> {
         block_on(self.0.history(key, limit))
     }
 
-    /// The revision of the state at `time`. The request is refused with `TimeTooOld` if the history does not reach back
-    /// so far.
-    /// It is refused with `DoubtfulTime` if a wrong clock has made the time ambiguous.
+    /// Returns the revision that the store had at `time`.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read. The read is rejected with
+    /// [`ExecutionError::TimeTooOld`](crate::ExecutionError::TimeTooOld) if the history does not reach back to `time`,
+    /// and with [`ExecutionError::DoubtfulTime`](crate::ExecutionError::DoubtfulTime) if a wrong clock has made `time`
+    /// ambiguous.
     pub fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         block_on(self.0.revision_at(time))
     }
 
     /// Discards the history before a revision. That history can no longer be read or watched.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         block_on(self.0.compact(revision))
     }
 
-    /// Creates a lease that expires after `ttl` without a refresh. The minimum `ttl` is 100 ms.
+    /// Creates a lease that expires if it is not refreshed for `ttl`. The minimum `ttl` is 100 ms.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         block_on(self.0.grant(ttl))
     }
 
-    /// Resets the time to live of a lease. Returns false if the lease has ended.
+    /// Resets the time to live of a lease. Returns `false` if the lease has expired or was revoked.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
         block_on(self.0.refresh(lease))
     }
 
-    /// Refreshes leases, 10,000 with each request. Returns the time to live of each, or `None` if it has ended.
+    /// Refreshes many leases, up to 10,000 per request. Returns the time to live of each lease, or `None` for a lease
+    /// that has expired or was revoked.
+    ///
+    /// # Errors
+    /// Fails like [`Store::refresh`]. The leases of earlier requests stay refreshed.
     pub fn refresh_all(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
         block_on(self.0.refresh_all(leases))
     }
 
-    /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
+    /// Revokes a lease and deletes its keys. Returns `false` if the lease had already expired or been revoked.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the write. [`StoreError::effect`]
+    /// says whether the write was executed.
     pub fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
         block_on(self.0.revoke(lease))
     }
 
-    /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
+    /// Returns the time to live, the remaining time and the keys of a lease, or `None` if the lease does not exist.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read.
     pub fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
         block_on(self.0.lease(lease))
     }
 
-    /// The ids of all leases, in ascending order.
+    /// Returns the ids of all leases, in ascending order.
+    ///
+    /// # Errors
+    /// Fails if the cluster does not respond within the store's timeout, or rejects the read.
     pub fn leases(&self) -> Result<Vec<LeaseId>, StoreError> {
         block_on(self.0.leases())
     }
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
     /// keys remain for `ttl`. The minimum `ttl` is 100 ms.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotObtained`] if the cluster does not grant the lease within the store's timeout.
     pub fn grant_with_keep_alive(&self, ttl: Duration) -> Result<Lease, StoreError> {
         block_on(self.0.grant_with_keep_alive(ttl)).map(Lease)
     }
 
-    /// The lock with this name. `ios lock` and `etcdctl lock` take the same locks.
+    /// Returns a handle for the lock with this name. Call [`Lock::acquire`] to take the lock. `ios lock` and
+    /// `etcdctl lock` take the same locks.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock(self.0.lock(name))
     }
 
-    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must use the same number.
+    /// Returns a handle for a lock with up to `permits` holders at a time. `permits` must be from 1 to 1000, and all
+    /// clients must pass the same value.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
         Lock(self.0.semaphore(name, permits))
     }
 
-    /// The election with this name. `ios elect` and `etcdctl elect` take part in the same elections.
+    /// Returns a handle for the election with this name. `ios elect` and `etcdctl elect` take part in the same
+    /// elections.
     pub fn election(&self, name: impl AsRef<[u8]>) -> Election {
         Election(self.0.election(name))
     }
 
-    /// Runs a recipe of the crate `iosdb-store`, such as a lock, until the recipe finishes or the store closes. `make`
-    /// creates the recipe from a random seed.
-    /// `on_report` runs on the background thread, so it must not block.
+    /// Runs a recipe until it finishes or the store closes. A recipe is a state machine from the crate `iosdb-store`,
+    /// for example one that holds a lock. `make` builds the recipe from a random seed. `on_report` runs on the
+    /// background thread, so it must not block.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or was created without a cluster. Also fails if the operating system provides no
+    /// random seed.
     pub fn run_recipe<R: Recipe + Send + 'static>(
         &self,
         make: impl FnOnce(u64) -> R,
@@ -247,8 +354,9 @@ impl Store {
         self.0.run_recipe(make, on_report)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. In that case, watches and locks
-    /// wait forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
+    /// Whether a different cluster seems to respond at the addresses now, as after a restore. In that case, watches and
+    /// locks wait forever for their original cluster. If this returns `true`, try a read. If the read fails, create a
+    /// new `Store`.
     pub fn seems_replaced(&self) -> bool {
         self.0.seems_replaced()
     }

@@ -1,4 +1,4 @@
-//! The engine without the service: what a member compiles, serves and refuses.
+//! Tests the engine without the key-value store: its dependencies, health checks, settings and backups.
 
 use crate::{Site, assert_fails, eventually, transfer};
 use bank::Bank;

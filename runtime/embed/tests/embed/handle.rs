@@ -1,4 +1,4 @@
-//! Members inside this process.
+//! Tests of members that run inside the test process.
 
 use crate::{Site, assert_fails, eventually, transfer};
 use bank::Bank;
@@ -101,7 +101,7 @@ fn a_survivor_takes_over_once_and_the_others_join() {
     let site = Site::new(3, "");
     let members = [0, 1, 2].map(|id| site.start::<Bank>(id, Start::Bootstrap).unwrap());
     members[2].propose(transfer(1, 2, 10)).unwrap().unwrap();
-    // This write needs the disk of n2.
+    // With n0 stopped, the next write needs n2, so n2 is certain to have stored it.
     members[0].stop().unwrap();
     members[2].propose(transfer(1, 2, 10)).unwrap().unwrap();
     drop(members);

@@ -1,4 +1,4 @@
-//! Tests of `iosdb-embed`, of `iosdb-typed` and of typed simulations, through what a user sees of them.
+//! Tests of `iosdb-embed`, of `iosdb-typed` and of typed simulations, through their public APIs.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests wait, and make a user's mistakes")]
 
@@ -13,7 +13,7 @@ use iosdb_embed::{Config, Error, Member, Start, StateMachine};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use std::{fs, path::PathBuf, thread, time::Duration};
 
-/// A directory with an `ios.toml`.
+/// A temporary directory with an `ios.toml` and the data directories of one cluster.
 struct Site {
     root: tempfile::TempDir,
     config: Config,
@@ -38,6 +38,7 @@ impl Site {
     }
 }
 
+/// Repeats `attempt` until it returns a value, for about a minute.
 #[track_caller]
 fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
     let mut attempts = (0..3000).inspect(|_| thread::sleep(Duration::from_millis(20)));

@@ -12,7 +12,8 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-/// Declares a version of one service.
+/// Declares a state machine with the given fields and `apply`. All have the same `NAME`, so they act as versions of one
+/// service.
 macro_rules! machine {
     ($name:ident $fields:tt, |$state:pat_param, $command:tt: $type:ty| $apply:expr) => {
         #[derive(Clone, Default, Serialize, Deserialize)]
@@ -83,8 +84,8 @@ fn a_changed_apply_is_rejected_after_a_crash_and_keeps_the_data_after_a_clean_st
     assert_fails(fragile.wait(), "panicked");
 
     assert_fails(site.start::<Shouting>(0, Start::Restart), "executes the log differently");
-    assert_fails(site.start::<OtherCommand>(0, Start::Restart).and_then(|it| it.wait()), "is not a request of");
-    // The repair of the panic changes no earlier reply.
+    assert_fails(site.start::<OtherCommand>(0, Start::Restart).and_then(|member| member.wait()), "is not a request of");
+    // `Notes` is `Fragile` with the panic fixed. The fix changes no earlier reply, so the replay check passes.
     assert_eq!(site.start::<Notes>(0, Start::Restart).unwrap().propose("b".into()).unwrap(), "a!b");
     assert_eq!(site.start::<Shouting>(0, Start::Restart).unwrap().propose("c".into()).unwrap(), "a!bC");
 }
@@ -142,7 +143,8 @@ fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let site = Site::new(1, "");
     let notes = site.start::<Notes>(0, Start::Bootstrap).unwrap();
     let foreign = Client::<Bank>::new(&site.config).unwrap().propose(transfer(1, 2, 3));
-    // If the client has repeated the request, it cannot know that the first copy was refused too.
+    // The effect may be unknown: if the client has repeated the request, it cannot know that the first copy was
+    // rejected too.
     assert_ne!(assert_fails(foreign, "not a request of \"notes\"").effect(), Effect::Done);
     // The queries of both types are numbers.
     assert_fails(Client::<Bank>::new(&site.config).unwrap().query(1), "meant for another service");
@@ -170,7 +172,7 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
     type Values = (BTreeMap<(u8, char), u128>, i128, f64, Option<()>, Result<(), String>, HashMap<String, u32>, Tagged);
     machine!(Empty {}, |_, _: ()| "");
     let map = [((1, 'ü'), u128::MAX)].into();
-    let hashed = (0..300).map(|it| ("k".repeat(it), 0x6161_6161)).collect();
+    let hashed = (0..300).map(|length| ("k".repeat(length), 0x6161_6161)).collect();
     let values: Values = (map, i128::MIN, 0.1, Some(()), Ok(()), hashed, Tagged::One { number: -1 });
     let mut bytes = Vec::new();
     encode(&(&values, Notes { text: "a".into() }), &mut bytes).unwrap();
@@ -185,7 +187,7 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
 
 #[test]
 fn a_value_that_would_become_none_is_rejected() {
-    machine!(Wrapped { last: Option<Option<u8>> }, |it, last: Option<u8>| it.last.replace(last).is_some());
+    machine!(Wrapped { last: Option<Option<u8>> }, |state, last: Option<u8>| state.last.replace(last).is_some());
     #[derive(Serialize)]
     struct Newtype(Option<u8>);
     assert!(encode(&(Some(Some(1)), Some([None::<u8>]), Some(Ok::<_, ()>(None::<u8>))), &mut Vec::new()).is_ok());
@@ -200,9 +202,9 @@ struct Tree(Vec<Tree>);
 
 #[test]
 fn a_state_that_holds_the_deepest_command_loads() {
-    machine!(Forest { trees: Vec<Tree> }, |it, tree: Tree| {
-        it.trees.push(tree);
-        it.trees.len()
+    machine!(Forest { trees: Vec<Tree> }, |state, tree: Tree| {
+        state.trees.push(tree);
+        state.trees.len()
     });
     let tree = |levels| (1..levels).fold(Tree(vec![]), |tree, _| Tree(vec![tree]));
     let site = Site::new(1, "");
@@ -250,17 +252,17 @@ fn a_member_that_panics_or_replies_differently_stops_and_says_why() {
 #[test]
 fn the_simulator_names_hash_maps_unsaved_fields_and_outside_state() {
     static CLOCK: AtomicUsize = AtomicUsize::new(0);
-    machine!(Sorted { map: BTreeMap<u64, u64> }, |it, key: u64| it.map.insert(key, 0).is_some());
-    machine!(Hashed { map: HashMap<u64, u64> }, |it, key: u64| it.map.insert(key, 0).is_some());
+    machine!(Sorted { map: BTreeMap<u64, u64> }, |state, key: u64| state.map.insert(key, 0).is_some());
+    machine!(Hashed { map: HashMap<u64, u64> }, |state, key: u64| state.map.insert(key, 0).is_some());
     machine!(
         Unsaved {
             #[serde(skip)]
             last: u64
         },
-        |it, key: u64| std::mem::replace(&mut it.last, key)
+        |state, key: u64| std::mem::replace(&mut state.last, key)
     );
-    machine!(Clocked { time: usize }, |it, _: u64| {
-        it.time = CLOCK.fetch_add(1, Ordering::Relaxed);
+    machine!(Clocked { time: usize }, |state, _: u64| {
+        state.time = CLOCK.fetch_add(1, Ordering::Relaxed);
         ""
     });
     fn failure<M: StateMachine<Command = u64> + Send + Sync + 'static>() -> Option<String> {
@@ -282,8 +284,8 @@ fn every_shape_of_a_command_is_written_as_a_line_that_replays() {
         Fields { within: String, list: Vec<Option<i8>> },
         Keys(BTreeMap<(u8, u8), u8>),
     }
-    machine!(Last { shape: Option<Shape> }, |it, shape: Shape| {
-        if it.shape.replace(shape.clone()) == Some(shape) { "same" } else { "other" }
+    machine!(Last { shape: Option<Shape> }, |state, shape: Shape| {
+            if state.shape.replace(shape.clone()) == Some(shape) { "same" } else { "other" }
     });
     for (shape, line) in [
         (Shape::Unit, "Unit"),
@@ -293,9 +295,9 @@ fn every_shape_of_a_command_is_written_as_a_line_that_replays() {
         (Shape::Keys([((1, 2), 3)].into()), "cbor:a1644b657973a182010203"),
     ] {
         let simulation = Simulation::typed::<Last>(move |_| Request::Write(shape.clone()), |_| true);
-        let story = simulation.explain(&"workload ops=1".parse().unwrap());
-        assert!(story.contains(&format!("propose {line} ")), "{story}");
-        // The line must be equal to the random request before it.
+        let explanation = simulation.explain(&"workload ops=1".parse().unwrap());
+        assert!(explanation.contains(&format!("propose {line} ")), "{explanation}");
+        // The reply is "same" only if the line parses to the command that the workload sent before it.
         let text = format!("workload ops=1\nat 3s c0 propose {line} expect same");
         assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
     }

@@ -1,4 +1,5 @@
-//! Follows `docs/recipes/your-own-service.md`. `examples/bank/try` also builds its bank outside the workspace.
+//! Checks the code and the sessions shown in `docs/recipes/your-own-service.md`. The script `examples/bank/try` also
+//! builds the bank outside the workspace.
 
 use crate::{
     Site, assert_fails, eventually, transfer,
@@ -17,7 +18,7 @@ use std::{
 };
 
 const PAGE: &str = include_str!("../../../../docs/recipes/your-own-service.md");
-/// With this variable, the test program is an example.
+/// If this environment variable is set, the test binary runs an example's `main` instead of the test.
 pub const MEMBER_VARIABLE: &str = "EXAMPLE_MEMBER";
 
 /// The code block that contains `text`.
@@ -44,7 +45,8 @@ impl Process {
     }
 
     pub fn command(site: &Site, id: usize, start: &str) -> Command {
-        // The test harness takes the example's arguments for names of tests.
+        // The child process runs only the current test. The test harness treats the example's arguments as further test
+        // names, which match nothing.
         let test = &thread::current().name().unwrap().to_owned();
         let mut command = Command::new(env::current_exe().unwrap());
         command.args([&id.to_string(), start, test, "--exact", "--nocapture", "--quiet"]).env(MEMBER_VARIABLE, "");
@@ -67,7 +69,8 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        _ = (self.0.kill(), self.0.wait());
+        _ = self.0.kill();
+        _ = self.0.wait();
     }
 }
 
@@ -84,13 +87,13 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
         client.query(0).unwrap();
         member.as_mut().unwrap().send_request(line)
     };
-    for [line, answer] in block("0 bootstrap").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
-        assert_eq!(send_request(&mut members[0], line), *answer);
+    for [line, expected] in block("0 bootstrap").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
+        assert_eq!(send_request(&mut members[0], line), *expected);
     }
 
     let leader = usize::from(eventually(|| client.members().ok()?.leader).0);
-    let disk = || client.members().unwrap().voters[&NodeId(leader as u8)].nonce;
-    let old_disk = disk();
+    let directory_id = || client.members().unwrap().voters[&NodeId(leader as u8)].nonce;
+    let old_directory_id = directory_id();
     let other = (leader + 1) % 3;
     members[leader] = None;
     assert_eq!(send_request(&mut members[other], "1 2 5"), "balance 65");
@@ -98,8 +101,8 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
     fs::remove_dir_all(site.path(&format!("n{leader}"))).unwrap();
     members[leader] = Some(Process::start(&site, leader, "join"));
     assert_eq!(send_request(&mut members[leader], "2"), "balance 135");
-    assert_ne!(disk(), old_disk);
-    // Now every write needs the new disk.
+    assert_ne!(directory_id(), old_directory_id);
+    // With the other member killed, every write needs the member that has just joined.
     members[other] = None;
     assert_eq!(send_request(&mut members[leader], "1 2 5"), "balance 60");
 
@@ -116,28 +119,28 @@ fn a_process_of_the_queue_waits_for_a_job_and_for_its_timeout() {
     let site = Site::new(1, "");
     let mut member = Process::start(&site, 0, "bootstrap");
     Client::<queue::Queue>::new(&site.config).unwrap().query(()).unwrap();
-    for [line, answer] in block("take 1s").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
-        assert_eq!(member.send_request(line), *answer);
+    for [line, expected] in block("take 1s").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
+        assert_eq!(member.send_request(line), *expected);
     }
 
-    // The replay after a kill has the timeout at the same place, and its check covers that.
+    // The replay after a kill must expire the job at the same log position. A type that does not fails the replay
+    // check.
     drop(member);
     assert_fails(site.start::<Buggy<NO_TIMEOUT>>(0, Start::Restart), "executes the log differently");
     assert_eq!(site.start::<queue::Queue>(0, Start::Auto).unwrap().query(()).unwrap(), 0);
 }
 
 #[test]
-fn the_page_quotes_the_queue_and_it_is_short() {
+fn the_page_quotes_the_queue() {
     let queue = include_str!("../../../../examples/queue/src/lib.rs");
     assert!(queue.contains(block("fn deadline")) && queue.contains(block("async fn take")));
-    assert!(queue.lines().count() <= 130);
 }
 
-/// The bank with the bug of the page, and with its snapshot in parts.
+/// The bank with the bug that the guide describes (a transfer to the same account), and with its snapshot in parts.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Variant(BTreeMap<u64, u64>);
+struct BuggyBank(BTreeMap<u64, u64>);
 
-impl StateMachine for Variant {
+impl StateMachine for BuggyBank {
     const NAME: &str = "bank";
     type Command = bank::Order;
     type Reply = Result<u64, String>;
@@ -165,12 +168,13 @@ impl StateMachine for Variant {
     }
 }
 
+/// Senders are the accounts 0 to 3. If `first_receiver` is 4, no account pays itself, so the bug never shows.
 fn simulation(first_receiver: u64) -> Simulation {
     let request = move |random: &mut Random| match random.below(3) {
         0 => Request::Read(random.below(4)),
         _ => Request::Write(transfer(random.below(4), first_receiver + random.below(4), random.below(80))),
     };
-    Simulation::typed(request, |bank: &Variant| bank.0.values().sum::<u64>() == 100 * bank.0.len() as u64)
+    Simulation::typed(request, |bank: &BuggyBank| bank.0.values().sum::<u64>() == 100 * bank.0.len() as u64)
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A second version of the job queue, with a changed rule, a new command and a new field.
+//! Tests upgrades to a second version of the job queue, which has a changed rule, a new command and a new field.
 
 use crate::{
     Site, assert_fails, eventually,
@@ -19,7 +19,8 @@ use std::{
     thread,
 };
 
-// The mistakes that its author may make.
+// The mistakes that the author of the second version may make. `EARLY` means that a change takes effect before the
+// cluster has version 2.
 const NONE: u8 = 0;
 const NO_VERSION: u8 = 1;
 const EARLY_RULE: u8 = 2;
@@ -67,7 +68,7 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
             }
             Command::Push(body) => queue::Command::Push(body),
             Command::Claim(_) if self.is_paused => return Reply::Empty,
-            Command::Claim(length) => queue::Command::Claim(length),
+            Command::Claim(duration) => queue::Command::Claim(duration),
             Command::Ack { id, attempt } => queue::Command::Ack { id, attempt },
         };
         self.first.apply(command, context)
@@ -78,7 +79,7 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.first.deadline().map(|end| end + Nanos::millis((MISTAKE == EARLY_DEADLINE).into()))
+        self.first.deadline().map(|deadline| deadline + Nanos::millis((MISTAKE == EARLY_DEADLINE).into()))
     }
 
     fn expire(&mut self, context: &Context) {
@@ -86,7 +87,8 @@ impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
     }
 }
 
-/// Takes a job and acknowledges it, except at the first attempt of every tenth. Returns what it has acknowledged.
+/// Takes a job and acknowledges it, except on the first attempt of every tenth job. Returns the id and body of the job
+/// if it was acknowledged.
 fn work(client: &Client<Queue>) -> Option<(u64, String)> {
     let Reply::Claimed(job) = client.propose(queue::Command::Claim(Nanos::millis(500))).unwrap() else { return None };
     let ack = queue::Command::Ack { id: job.id, attempt: job.attempt };
@@ -94,32 +96,32 @@ fn work(client: &Client<Queue>) -> Option<(u64, String)> {
     (!is_abandoned && matches!(client.propose(ack).unwrap(), Reply::Done)).then_some((job.id, job.body))
 }
 
-/// Ends the load when it is dropped, so also after a panic.
-struct Load<'a>(&'a AtomicBool);
+/// Stops the load when it is dropped, which also happens after a panic.
+struct LoadGuard<'a>(&'a AtomicBool);
 
-impl Drop for Load<'_> {
+impl Drop for LoadGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Relaxed);
     }
 }
 
-/// Upgrades the members, takes them back, upgrades them again, and raises the version.
+/// Upgrades the members, rolls them back, upgrades them again, and raises the version.
 fn operate(site: &Site, members: &mut [Option<Process>; 3], await_progress: impl Fn()) {
     let client = Client::<Second>::new(&site.config).unwrap();
-    let mut install = |id: usize, program, version| {
+    let mut install = |id: usize, binary, version| {
         members[id] = None;
-        members[id] = Some(Process::of(Process::command(site, id, "restart").env(MEMBER_VARIABLE, program)));
-        let heard = || client.members().ok()?.versions?.members.get(&NodeId(id as u8)).copied();
-        eventually(|| (heard() == Some(version)).then_some(()));
+        members[id] = Some(Process::of(Process::command(site, id, "restart").env(MEMBER_VARIABLE, binary)));
+        let reported_version = || client.members().ok()?.versions?.members.get(&NodeId(id as u8)).copied();
+        eventually(|| (reported_version() == Some(version)).then_some(()));
         await_progress();
     };
-    for (program, version) in [("second", 2), ("first", 1), ("second", 2)] {
+    for (binary, version) in [("second", 2), ("first", 1), ("second", 2)] {
         for id in 0..3 {
             assert_fails(client.propose(Command::Pause(true)), "`raise_version(2)`");
             if version == 2 || id > 0 {
                 assert_fails(client.raise_version(2), "version 2 is missing at");
             }
-            install(id, program, version);
+            install(id, binary, version);
         }
     }
     client.raise_version(2).unwrap();
@@ -129,17 +131,17 @@ fn operate(site: &Site, members: &mut [Option<Process>; 3], await_progress: impl
 
     members[0] = None;
     let mut first = Process::command(site, 0, "restart");
-    let refused = first.stdin(Stdio::null()).output().unwrap();
-    let error = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && error.contains("the cluster has version 2"), "{error}");
+    let output = first.stdin(Stdio::null()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("the cluster has version 2"), "{error}");
     members[0] = Some(Process::of(Process::command(site, 0, "restart").env(MEMBER_VARIABLE, "second")));
-    // Now every write needs the member that was refused.
+    // Now every write needs member 0, whose old binary was rejected above.
     members[1] = None;
     await_progress();
 }
 
 #[test]
-fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_raised() {
+fn three_processes_are_upgraded_under_load_and_can_roll_back_until_the_version_is_raised() {
     match env::var(MEMBER_VARIABLE).as_deref() {
         Ok("second") => {
             let id = env::args().nth(1).unwrap().parse().unwrap();
@@ -166,7 +168,7 @@ fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_
         (pushed, acknowledged)
     };
     let (pushed, acknowledged): (Vec<_>, Vec<_>) = thread::scope(|scope| {
-        let load = Load(&is_running);
+        let load = LoadGuard(&is_running);
         let threads = [(); 4].map(|()| scope.spawn(rounds));
         operate(&site, &mut members, || {
             let goal = done.load(Relaxed) + 30;
@@ -200,14 +202,15 @@ fn restarts_backups_and_takeovers_keep_the_version() {
     first.backup(site.path("before")).unwrap();
     assert_fails(first.raise_version(3), "version 3 is missing at");
     eventually(|| first.members().ok()?.versions.filter(|versions| versions.members.len() == 3));
-    // A member that is down does not block the call. Its directory then knows nothing of it, but its peers do.
+    // A member that is down does not block the call. Its data directory then lacks the new version, but its peers still
+    // reject the old binary.
     drop(absent);
     [2, 2, 1].into_iter().for_each(|version| first.raise_version(version).unwrap());
-    assert_fails(site.start::<Queue>(2, Start::Restart).and_then(|it| it.wait()), "version 2 of its service");
+    assert_fails(site.start::<Queue>(2, Start::Restart).and_then(|member| member.wait()), "version 2 of its service");
     first.backup(site.path("after")).unwrap();
     drop((second, first));
 
-    assert_fails(site.start::<Queue>(0, Start::Restart).and_then(|it| it.wait()), "has only version 1");
+    assert_fails(site.start::<Queue>(0, Start::Restart).and_then(|member| member.wait()), "has only version 1");
     assert_fails(site.start::<Queue>(0, Start::Takeover), "The data is intact");
     assert_eq!(version(&site.start(0, Start::Takeover).unwrap()), 2);
 
@@ -215,8 +218,8 @@ fn restarts_backups_and_takeovers_keep_the_version() {
     let restore = Start::Restore(site.path("after"));
     assert_fails(copy.start::<Queue>(0, restore.clone()), "has only version 1");
     assert_eq!(version(&copy.start(0, restore).unwrap()), 2);
-    let back = Site::new(1, "");
-    assert_eq!(back.start::<Queue>(0, Start::Restore(site.path("before"))).unwrap().query(()).unwrap(), 1);
+    let rollback = Site::new(1, "");
+    assert_eq!(rollback.start::<Queue>(0, Start::Restore(site.path("before"))).unwrap().query(()).unwrap(), 1);
 }
 
 #[test]
@@ -226,10 +229,11 @@ fn without_versions_a_new_command_is_rejected_while_a_member_lacks_it() {
     let client = Client::<Newer>::new(&site.config).unwrap();
     let mut old = [0, 1, 2].map(|id| Some(site.start::<Queue>(id, Start::Bootstrap).unwrap()));
     let leader = || eventually(|| client.members().ok()?.leader).0;
-    let assert_rejected = |client: &Client<Newer>, why: &str| {
+    let assert_rejected = |client: &Client<Newer>, message: &str| {
         client.propose(Command::Push("job".into())).unwrap();
-        let effect = || assert_fails(client.propose(Command::Pause(true)), why).effect();
-        // After a retry, a client cannot know that the first copy was refused too.
+        let effect = || assert_fails(client.propose(Command::Pause(true)), message).effect();
+        // After a retry, a client cannot know that the first copy was rejected too. So repeat until a call needs no
+        // retry.
         eventually(|| (effect() == Effect::NotDone).then_some(()));
     };
     let mut upgrade = |id: u8| {
@@ -242,18 +246,19 @@ fn without_versions_a_new_command_is_rejected_while_a_member_lacks_it() {
     let second = upgrade((last + 2) % 3);
     second.propose(Command::Push("job".into())).unwrap();
 
-    // Now a new program leads. It knows what the last member lacks, also after a restart while that one is down.
+    // Now an upgraded member leads. It knows which command the last member lacks, even after a restart while that
+    // member is down.
     old[usize::from(last)].take().unwrap().stop().unwrap();
     let missing = format!("`Pause` is missing at {}", iosdb_core::NodeSet::only(NodeId(last)));
     drop((first, second));
     let newer = [1, 2].map(|step| site.start::<Newer>((last + step) % 3, Start::Restart).unwrap());
     assert_rejected(&newer[0], &missing);
-    let back = site.start::<Queue>(last, Start::Restart).unwrap();
+    let not_upgraded = site.start::<Queue>(last, Start::Restart).unwrap();
     newer.iter().for_each(|member| assert_rejected(member, "Run the new program at all members"));
     let jobs = client.query(()).unwrap();
-    eventually(|| (back.query_local(()).ok()? == jobs).then_some(()));
+    eventually(|| (not_upgraded.query_local(()).ok()? == jobs).then_some(()));
 
-    back.stop().unwrap();
+    not_upgraded.stop().unwrap();
     let last = site.start::<Newer>(last, Start::Restart).unwrap();
     eventually(|| last.propose(Command::Pause(true)).ok());
 }
@@ -330,7 +335,7 @@ fn the_leader_admits_what_the_old_version_can_read_without_a_loss() {
     ] {
         let request = iosdb_typed::Request::<Sink<New>>::Command(command).encode().unwrap();
         let rejection = leader.admit(&request, &binaries).err();
-        assert_eq!(rejection.as_ref().and_then(|why| why.split(' ').next()), missing);
+        assert_eq!(rejection.as_ref().and_then(|reason| reason.split(' ').next()), missing);
         assert!(missing.is_some() || iosdb_typed::Request::<Sink<Old>>::decode(&request).is_ok());
     }
 }
@@ -394,16 +399,16 @@ fn seeds_reach_the_new_command_with_and_without_an_upgrade() {
 fn the_simulator_finds_each_change_that_does_not_wait_for_its_version() {
     let text = "upgrade n0\nupgrade n1\nupgrade n2\ncrash all for=10ms\nwait 2s
         c0 propose Push \" job\"\nc0 propose Claim 50ms\nc0 propose Pause true";
-    for (simulation, why) in [
+    for (simulation, message) in [
         (upgrade::<EARLY_RULE>(), "Give the type a new `VERSION`"),
         (upgrade::<EARLY_FIELD>(), "the old program"),
         (upgrade::<EARLY_DEADLINE>(), "another state, checksum or deadline"),
         (upgrade::<EARLY_COMMAND>(), "it needs a `required_version`"),
         (upgrade::<NO_VERSION>(), "it needs a `required_version`"),
     ] {
-        assert!(simulation.find(0..5).is_some(), "{why}");
-        let violation = simulation.run(&text.parse().unwrap()).violation.expect(why);
-        assert!(violation.text.contains(why), "{violation}");
+        assert!(simulation.find(0..5).is_some(), "{message}");
+        let violation = simulation.run(&text.parse().unwrap()).violation.expect(message);
+        assert!(violation.text.contains(message), "{violation}");
     }
 }
 
@@ -415,6 +420,6 @@ fn a_scenario_upgrades_members_and_an_old_one_is_rejected() {
     let simulation = upgrade::<NONE>();
     let scenario = text.parse().unwrap();
     assert_eq!(simulation.run(&scenario).violation, None);
-    let story = simulation.explain(&scenario);
-    assert!(story.contains("which this program lacks"), "{story}");
+    let explanation = simulation.explain(&scenario);
+    assert!(explanation.contains("which this program lacks"), "{explanation}");
 }

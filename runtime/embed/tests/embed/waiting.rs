@@ -1,4 +1,4 @@
-//! Deadlines, waits and local reads, mostly with the job queue.
+//! Tests of deadlines, waits and local reads, mostly with the job queue.
 
 use crate::{Site, assert_fails, eventually};
 use iosdb_embed::{Client, Config, Context, Nanos, Start, StateMachine, Time};
@@ -9,10 +9,11 @@ use std::{fs, sync::mpsc, thread, time::Duration};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// The first deadline ends all claims.
+/// A bug: all claims expire at the first deadline.
 const EARLY_TIMEOUT: u8 = 0;
+/// A bug: claims never expire.
 pub const NO_TIMEOUT: u8 = 1;
-/// An acknowledgement may name an earlier attempt.
+/// A bug: the acknowledgement of an earlier attempt is accepted.
 const STALE_ACK: u8 = 2;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -57,8 +58,11 @@ fn bugs_in_the_timeout_and_in_the_acknowledgement_shrink_to_a_few_requests() {
         let text = shrunk.scenario.to_string();
         println!("{}\n{text}", shrunk.violation);
         assert!((1..=6).contains(&text.matches(" propose ").count()), "{text}");
-        let again = simulation.run(&text.parse().unwrap()).violation.unwrap();
-        assert!(["claimed twice", "misjudged", "withheld"].iter().any(|it| again.text.contains(it)), "{again}");
+        let violation = simulation.run(&text.parse().unwrap()).violation.unwrap();
+        assert!(
+            ["claimed twice", "misjudged", "withheld"].iter().any(|message| violation.text.contains(message)),
+            "{violation}"
+        );
     }
 }
 
@@ -68,7 +72,7 @@ fn the_queue_passes_many_seeds() {
     simulation::<Queue>().check(0..100);
 }
 
-/// Counts the calls of `expire`. A command sets the period; with none, the deadline never advances.
+/// Counts the calls of `expire`. A command sets the period. With a period of zero, the deadline never advances.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Metronome {
     next: Option<(Time, Nanos)>,
@@ -96,7 +100,7 @@ impl StateMachine for Metronome {
     }
 
     fn expire(&mut self, context: &Context) {
-        self.beats = self.beats + 1;
+        self.beats += 1;
         self.next = self.next.map(|(_, period)| (context.time + period, period));
     }
 }
@@ -107,11 +111,11 @@ fn the_simulator_accepts_a_deadline_that_never_ends_and_names_one_that_does_not_
         let mut beats = 0;
         let mut time = Time::ZERO;
         let client = move |random: &mut Random, news: News<Metronome>| {
-            beats = news.answers.iter().fold(beats, |most, (_, answer)| most.max(*answer));
+            beats = news.query_replies.iter().fold(beats, |most, (_, reply)| most.max(*reply));
             assert!(std::mem::replace(&mut time, news.time) <= time && time > Time::ZERO);
             if beats == 0 && random.below(2) == 0 { Request::Write(period) } else { Request::Read(()) }
         };
-        Simulation::interactive(client, |it: Applied<Metronome>| assert_eq!(it.reply.1, it.context.time))
+        Simulation::interactive(client, |applied: Applied<Metronome>| assert_eq!(applied.reply.1, applied.context.time))
     };
     simulation(Nanos::millis(300)).check(0..3);
     let violation = simulation(Nanos::ZERO).run(&"workload ops=9".parse().unwrap()).violation.unwrap();
@@ -129,13 +133,14 @@ fn a_deadline_that_does_not_advance_is_served_once_a_second() {
     assert!(member.members().unwrap().commit_index.0 < 20 + 2 * beats);
 }
 
-/// Returns when the thread has seen an empty queue. It panics if it sees one again, as it would by polling.
+/// Starts a thread that waits for a job, and returns once it has seen an empty queue. The thread panics if it sees an
+/// empty queue again, which would mean that it polls.
 fn await_job(client: Client<Queue>) -> thread::JoinHandle<Result<Option<usize>, iosdb_embed::Error>> {
-    let (asked, has_requested) = mpsc::channel();
-    let mut asked = Some(asked);
-    let is_ready = move |ready: &usize| *ready > 0 || asked.take().expect("it polls").send(()).is_err();
+    let (queried, has_queried) = mpsc::channel();
+    let mut queried = Some(queried);
+    let is_ready = move |ready: &usize| *ready > 0 || queried.take().expect("it polls").send(()).is_err();
     let waiter = thread::spawn(move || client.query_until((), LONG, is_ready));
-    has_requested.recv().unwrap();
+    has_queried.recv().unwrap();
     waiter
 }
 
@@ -179,20 +184,20 @@ fn a_change_just_after_a_response_wakes_its_waiter_and_many_others() {
     assert_eq!(member.query_until((), LONG, |ready| *ready > 0 || push()).unwrap(), Some(1));
 
     let tokio = tokio::runtime::Runtime::new().unwrap();
-    let (asked, has_requested) = mpsc::channel();
+    let (queried, has_queried) = mpsc::channel();
     let wait = |_| {
         let client = member.clone();
-        let asked = asked.clone();
-        tokio.spawn(async move { client.query_until_async((), |ready| *ready > 1 || asked.send(()).is_err()).await })
+        let queried = queried.clone();
+        tokio.spawn(async move { client.query_until_async((), |ready| *ready > 1 || queried.send(()).is_err()).await })
     };
     let waiters: Vec<_> = (0..500).map(wait).collect();
-    (0..500).for_each(|_| has_requested.recv_timeout(LONG).unwrap());
+    (0..500).for_each(|_| has_queried.recv_timeout(LONG).unwrap());
     push();
     waiters.into_iter().for_each(|waiter| assert_eq!(tokio.block_on(waiter).unwrap().unwrap(), 2));
 }
 
 #[test]
-fn one_start_bootstraps_only_if_told_and_then_restarts_or_replaces_its_disk() {
+fn auto_start_bootstraps_only_with_a_marker_and_then_restarts_or_rejoins() {
     let site = Site::new(3, "[node]\nreplace = \"auto\"\nreplace_after = \"100ms\"\n");
     let start = |id| site.start::<Queue>(id, Start::Auto).unwrap();
     for name in ["n0", "n1", "n2"] {
@@ -201,13 +206,13 @@ fn one_start_bootstraps_only_if_told_and_then_restarts_or_replaces_its_disk() {
     }
     let members = [0, 1, 2].map(start);
     members[0].propose(Command::Push("job".into())).unwrap();
-    let disk = |at: &Client<Queue>| at.members().unwrap().voters[&iosdb_embed::NodeId(2)].nonce;
-    let old_disk = disk(&members[0]);
+    let directory_id = |client: &Client<Queue>| client.members().unwrap().voters[&iosdb_embed::NodeId(2)].nonce;
+    let old_directory_id = directory_id(&members[0]);
     assert!(!site.path("n0/bootstrap").exists());
     drop(members);
     fs::remove_dir_all(site.path("n2")).unwrap();
     let members = [0, 1, 2].map(start);
-    eventually(|| (disk(&members[0]) != old_disk).then_some(()));
+    eventually(|| (directory_id(&members[0]) != old_directory_id).then_some(()));
     assert_eq!(members[2].query(()).unwrap(), 1);
 
     assert_fails(Site::new(1, "").start::<Queue>(0, Start::Auto), "an empty file `bootstrap`");

@@ -1,8 +1,8 @@
 //! Sends a single request to one node over a new connection, without a session. A request that changes something is
 //! never repeated.
 //!
-//! [`ask`] accepts an answer from any node. Commands that change something use [`query_member`], which first checks that
-//! the node belongs to the intended cluster.
+//! [`send_request`] accepts a response from any node. Commands that change something use [`query_member`], which first
+//! checks that the node belongs to the intended cluster.
 
 use super::Race;
 use crate::{
@@ -13,7 +13,7 @@ use iosdb_core::{
     Caller, ClusterId, Nanos, NodeId, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
-    permissions::Need,
+    permissions::RequiredAuthorization,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
 use iosdb_net::{
@@ -27,10 +27,10 @@ use std::{
     time::Duration,
 };
 
-/// How long each node gets in the first attempt, so that a hung one does not use up the caller's timeout. Later
-/// attempts get longer, because the nodes may merely be far away.
+/// The timeout for each node in the first attempt. It is short so that a hung node does not use up the caller's
+/// timeout. Later attempts get longer, because the nodes may merely be far away.
 pub(crate) const FIRST_TIMEOUT: Nanos = Nanos::secs(1);
-/// How often a new connection is made after a hang-up, so that a balancer can choose another member.
+/// The maximum number of new connections after a hang-up. Each lets a load balancer choose another member.
 const RECONNECTS_MAX: usize = 8;
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,7 +47,7 @@ impl<A: Into<Address>> From<A> for Target {
     }
 }
 
-/// Asks a node for its status.
+/// Requests a node's status.
 pub fn query_status(target: impl Into<Target>, timeout: Nanos) -> Result<Status, MemberError> {
     match send_request(target, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
@@ -55,7 +55,7 @@ pub fn query_status(target: impl Into<Target>, timeout: Nanos) -> Result<Status,
     }
 }
 
-/// Asks a node for its status and for information about its machine.
+/// Requests a node's status and information about its machine.
 pub fn query_report(target: impl Into<Target>, timeout: Nanos) -> Result<Report, MemberError> {
     match send_request(target, &ClientRequest::new(1, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
@@ -78,14 +78,14 @@ pub fn send_request(
     };
     let request = request.clone();
     let attempt = move |timeout| {
-        DirectConnection::open(&target, timeout).map_err(RequestError::NotDelivered)?.log_in_and_ask(&request)
+        DirectConnection::open(&target, timeout).map_err(RequestError::NotDelivered)?.log_in_and_send(&request)
     };
     let is_hang_up = |error: &RequestError| matches!(error, RequestError::NoResponse(error) if error.is_hang_up());
     if may_repeat { reconnecting(timeout, attempt, is_hang_up) } else { attempt(timeout) }
 }
 
-/// Calls `attempt` with the remaining time. A balancer may choose a dead or frozen member, so another attempt begins
-/// after a hang-up, and beside a silent one.
+/// Calls `attempt` with the remaining time. A load balancer may choose a dead or frozen member. So another attempt
+/// begins after a hang-up, or in parallel if an attempt gets no response for a while.
 fn reconnecting<T: Send + 'static, E: Send + 'static>(
     timeout: Nanos,
     attempt: impl Fn(Nanos) -> Result<T, E> + Send + Sync + 'static,
@@ -93,7 +93,8 @@ fn reconnecting<T: Send + 'static, E: Send + 'static>(
 ) -> Result<T, E> {
     let deadline = Clock::default().now() + timeout;
     let remaining = move || deadline.since(Clock::default().now());
-    // No attempt begins right at the deadline, where its error would hide that of the first.
+    // The timeout is 4.5 times this delay. So no attempt begins right at the deadline, where its error would hide that
+    // of the first attempt.
     let delay = Nanos(timeout.0 / 9 * 2);
     let mut race = Race::new(vec![String::new(); 1 + RECONNECTS_MAX], move |_| attempt(remaining())).with_delay(delay);
     let (_, mut result) = race.next().expect("each attempt has a result");
@@ -106,7 +107,7 @@ fn reconnecting<T: Send + 'static, E: Send + 'static>(
     result
 }
 
-/// Like [`ask`], but sends the request only if the node belongs to `cluster`.
+/// Like [`send_request`], but sends the request only if the node belongs to `cluster`.
 pub fn query_member(
     cluster: ClusterId,
     target: impl Into<Target>,
@@ -119,23 +120,23 @@ pub fn query_member(
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. Waits for
-/// a bootstrap until the timeout. The error says which address belongs to which cluster, or why no node answers.
+/// a bootstrap until the timeout. The error says which address belongs to which cluster, or why no node responds.
 pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Nanos) -> Result<ClusterId, Unreachable> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
-    let mut attempt = timeout.min(FIRST_TIMEOUT);
+    let mut attempt_timeout = timeout.min(FIRST_TIMEOUT);
     loop {
-        let NotFound { why, awaits_bootstrap } = match find_cluster_once(addresses, tls.cloned(), attempt) {
+        let NotFound { reason, awaits_bootstrap } = match find_cluster_once(addresses, tls.cloned(), attempt_timeout) {
             Ok(cluster) => return Ok(cluster),
             Err(not_found) => not_found,
         };
-        let has_met_silence = why.errors().any(|error| matches!(error, MemberError::TimedOut));
-        let left = deadline.since(clock.now());
-        if !(has_met_silence || awaits_bootstrap) || left <= attempt {
-            return Err(why);
+        let any_timed_out = reason.errors().any(|error| matches!(error, MemberError::TimedOut));
+        let time_left = deadline.since(clock.now());
+        if !(any_timed_out || awaits_bootstrap) || time_left <= attempt_timeout {
+            return Err(reason);
         }
-        if has_met_silence {
-            attempt = attempt.times(4).min(left);
+        if any_timed_out {
+            attempt_timeout = attempt_timeout.times(4).min(time_left);
         } else {
             #[expect(clippy::disallowed_methods, reason = "this client blocks")]
             std::thread::sleep(BOOTSTRAP_POLL_INTERVAL);
@@ -144,8 +145,8 @@ pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Nanos) -> 
 }
 
 struct NotFound {
-    why: Unreachable,
-    /// Whether a node has answered that it belongs to no cluster yet.
+    reason: Unreachable,
+    /// Whether a node has responded that it belongs to no cluster yet.
     awaits_bootstrap: bool,
 }
 
@@ -160,8 +161,8 @@ fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> 
             timeout,
         )
     };
-    for (ref address, answer) in Race::new(addresses.to_vec(), identify) {
-        match answer {
+    for (ref address, response) in Race::new(addresses.to_vec(), identify) {
+        match response {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
                 awaits_bootstrap |= cluster.is_none();
                 choice.record_response(address, node, cluster, &members)
@@ -176,7 +177,7 @@ fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Nanos) -> 
             return Ok(cluster);
         }
     }
-    Err(NotFound { why: choice.explain_failure().map_or(errors.into(), Unreachable::Ambiguous), awaits_bootstrap })
+    Err(NotFound { reason: choice.explain_failure().map_or(errors.into(), Unreachable::Ambiguous), awaits_bootstrap })
 }
 
 /// A connection to one node, for one request at a time.
@@ -194,7 +195,8 @@ impl DirectConnection {
         Self::identify(cluster, target, timeout).map(|(connection, _)| connection)
     }
 
-    /// Like [`DirectConnection::to_member`], and also returns who has answered. Behind a balancer, that varies.
+    /// Like [`DirectConnection::to_member`], and also returns the id of the node that responded. Behind a load
+    /// balancer, that can differ between connections.
     pub fn identify(cluster: ClusterId, target: &Target, timeout: Nanos) -> Result<(Self, NodeId), MemberError> {
         let target = target.clone();
         let attempt = move |timeout| {
@@ -238,9 +240,9 @@ impl DirectConnection {
 
     /// Sends the only request of a new connection. Skips the login if the request needs no authentication, so that
     /// probing an unknown port never leaks a password.
-    fn log_in_and_ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
-        if super::login::has_default() && request.body.need() != Need::Nothing {
-            // A failed login is reported as `NoAnswer` rather than `NotDelivered`, because the node has accepted the
+    fn log_in_and_send(&mut self, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+        if super::login::has_default() && request.body.required_authorization() != RequiredAuthorization::Nothing {
+            // A failed login is reported as `NoResponse` rather than `NotDelivered`, because the node has accepted the
             // connection.
             self.handshake().map_err(RequestError::NoResponse)?;
         }
@@ -343,7 +345,7 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
     result
 }
 
-/// Why a request has no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub enum RequestError {

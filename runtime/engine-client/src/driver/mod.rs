@@ -1,27 +1,29 @@
 //! The low-level client, for benchmarks and for services other than the store. It takes encoded requests, and its
 //! caller runs the event loop. An idle session expires, and the next write opens another.
 //!
-//! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
+//! A [`Driver`] has several sessions (*slots*), each with up to 64 writes in flight. They share a few connections.
 //!
 //! ```text
-//! submit -> lane 0, 1, ..., n   each is a client state machine from `core/` and chooses where its requests go
-//!             |  |         |    `Routes` assigns each response to its lane, by tag or session
-//!   connection a  connection b   TCP connections; lane i uses those in group (i mod `connections`)
+//! submit -> slot 0, 1, ..., n   each is a client state machine from `core/` and chooses where its requests go
+//!             |  |         |    `Routes` assigns each response to its slot, by tag or session
+//!   connection a  connection b   TCP connections; slot i uses those in group (i mod `connections`)
 //! ```
-//! Each lane works as if it had its own connections. Three rules make this possible:
-//! - *A lane never rejoins a connection.* After a lane has left a connection, the lane gets no more messages from it.
-//!   So each message belongs to the lane's current attempt, as the client in `core/` requires.
-//! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
+//! Each slot works as if it had its own connections. Three rules make this possible:
+//! - *A slot never rejoins a connection.* After a slot has left a connection, the slot gets no more messages from it.
+//!   So each message belongs to the slot's current attempt, as the client in `core/` requires.
+//! - If a slot has left a connection and reconnects to the same address, it gets a new connection, which other slots
 //!   may join.
-//! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
+//! - If a connection breaks, it breaks for all its slots. A connection without slots is closed.
 //!
-//! All lanes belong to one cluster. Once a lane has confirmed the cluster id, every other lane adopts that id before
+//! All slots belong to one cluster. Once a slot has confirmed the cluster id, every other slot adopts that id before
 //! its next step.
 //!
-//! The driver has no thread of its own. [`Driver::run_iteration`] sends submitted requests, waits, and collects outcomes. So one
-//! read of a socket receives a whole batch of answers, and one write sends the next batch of requests.
+//! The driver has no thread of its own. [`Driver::run_iteration`] sends submitted requests, waits, and collects
+//! outcomes. So one read of a socket receives a whole batch of responses, and one write sends the next batch of
+//! requests.
 //!
-//! [`ask`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its status.
+//! [`send_request`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its
+//! status.
 
 mod direct;
 mod inputs;
@@ -82,10 +84,10 @@ const POLL_EVENTS_MAX: usize = 256;
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// A member that sends no TCP acknowledgement for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum number of TLS handshake steps per turn. Without a limit, a burst of handshakes could outlast the attempt
-/// timeout, and all of them would restart.
+/// Maximum number of TLS handshake steps per loop iteration. Without a limit, a burst of handshakes could outlast the
+/// attempt timeout, and all of them would restart.
 const HANDSHAKES_PER_ITERATION: usize = 4;
-/// Maximum number of lanes: each holds a session in the cluster.
+/// Maximum number of slots: each holds a session in the cluster.
 const SLOTS_MAX: usize = 4096;
 
 /// The number of sessions and connections, and the options of each session's client.
@@ -147,10 +149,10 @@ pub struct Driver {
     timer: Timer,
     waker: Arc<Waker>,
     slots: Vec<SessionSlot>,
-    /// The cluster id that all lanes share, once one lane has confirmed it.
+    /// The cluster id that all slots share, once one slot has confirmed it.
     cluster: Option<ClusterId>,
     routes: Routes,
-    /// Resolves host names for the lanes that are waiting to connect. A lookup is keyed by lane and endpoint.
+    /// Resolves host names for the slots that are waiting to connect. A lookup is keyed by slot and endpoint.
     resolver: Resolver<(usize, EndpointId)>,
     /// The open connections. A connection's key in the slab is also its poll token.
     connections: Slab<SharedConnection>,
@@ -158,9 +160,9 @@ pub struct Driver {
     ready_connections: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     connections_to_flush: Vec<u64>,
-    /// No lane has a deadline before this time.
+    /// No slot has a deadline before this time.
     wake_at: Time,
-    /// Number of groups into which the lanes are divided: [`DriverOptions::connections`].
+    /// Number of groups into which the slots are divided: [`DriverOptions::connections`].
     group_count: usize,
     next_operation: u64,
     next_slot: usize,
@@ -193,7 +195,7 @@ struct SessionSlot {
     client: Client,
     /// The `host:port` of each endpoint. Names are resolved again for every connection.
     addresses: Vec<String>,
-    /// For each endpoint, the key of the connection that the lane is attached to.
+    /// For each endpoint, the key of the connection that the slot is attached to.
     connection_keys: Vec<Option<u64>>,
     /// Number of operations submitted and not finished.
     pending_operations: usize,
@@ -215,8 +217,8 @@ impl Driver {
         if client_options.program.is_empty() {
             client_options.program = program_name();
         }
-        let lane = |_| SessionSlot::new(addresses, &client_options, now);
-        let slots: Vec<SessionSlot> = (0..options.sessions).map(lane).collect::<io::Result<_>>()?;
+        let new_slot = |_| SessionSlot::new(addresses, &client_options, now);
+        let slots: Vec<SessionSlot> = (0..options.sessions).map(new_slot).collect::<io::Result<_>>()?;
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let timer = Timer::new(poll.registry(), TIMER)?;
@@ -225,7 +227,7 @@ impl Driver {
             poll,
             events: Events::with_capacity(POLL_EVENTS_MAX),
             timer,
-            wake_at: slots.iter().filter_map(|lane| lane.client.deadline()).min().unwrap_or(Time::NEVER),
+            wake_at: slots.iter().filter_map(|slot| slot.client.deadline()).min().unwrap_or(Time::NEVER),
             slots,
             cluster: None,
             routes: Routes::new(options.sessions),
@@ -261,7 +263,7 @@ impl Driver {
         Self { tls, ..self }
     }
 
-    /// Lets the requests for which `is_urgent` holds overtake waiting ones, as the refresh of a lease must.
+    /// Lets the requests for which `is_urgent` is true overtake waiting requests. The refresh of a lease needs that.
     #[must_use]
     pub fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
         Self { is_urgent, ..self }
@@ -272,20 +274,21 @@ impl Driver {
         self.clock.now()
     }
 
-    /// A waker with which another thread can end a [`Driver::run_iteration`] early.
+    /// A waker with which another thread can make [`Driver::run_iteration`] return early.
     pub fn waker(&self) -> Arc<Waker> {
         self.waker.clone()
     }
 
-    /// Submits an operation, which finishes by `deadline` at the latest. It is sent by the next [`Driver::run_iteration`].
+    /// Submits an operation, which finishes by `deadline` at the latest. It is sent by the next
+    /// [`Driver::run_iteration`].
     pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
-        let lane = self.pick_slot();
-        self.slots[lane].pending_operations += 1;
+        let slot = self.pick_slot();
+        self.slots[slot].pending_operations += 1;
         let is_urgent = (self.is_urgent)(&payload);
         self.inputs.push(
-            lane,
+            slot,
             ClientInput::Submit {
                 operation,
                 execution_mode: execution_mode.into(),
@@ -298,7 +301,7 @@ impl Driver {
         operation
     }
 
-    /// Submits an operation and runs the loop until the operation has ended, for at most `timeout`.
+    /// Submits an operation and runs the loop until the operation has finished, for at most `timeout`.
     pub fn call(
         &mut self,
         execution_mode: impl Into<ExecutionMode>,
@@ -334,7 +337,7 @@ impl Driver {
         self.inputs.push(self.slot_of(watch), ClientInput::Consumed { watch, bytes });
     }
 
-    /// Ends a watch. Events that are already queued can still be returned afterwards.
+    /// Cancels a watch. Events that are already queued can still be returned afterwards.
     pub fn unwatch(&mut self, watch: WatchId) {
         self.inputs.push(self.slot_of(watch), ClientInput::Unwatch { watch });
     }
@@ -377,9 +380,9 @@ impl Driver {
 
     /// Finishes all operations, ends the sessions and closes the connections, by `deadline` at the latest.
     pub fn close(&mut self, deadline: Time) -> io::Result<()> {
-        (0..self.slots.len()).for_each(|lane| self.inputs.push(lane, ClientInput::Close { deadline }));
+        (0..self.slots.len()).for_each(|slot| self.inputs.push(slot, ClientInput::Close { deadline }));
         self.step();
-        while !self.slots.iter().all(|lane| lane.is_closed) && self.clock.now() < deadline {
+        while !self.slots.iter().all(|slot| slot.is_closed) && self.clock.now() < deadline {
             self.run_iteration(Some(deadline))?;
         }
         Ok(())
@@ -397,7 +400,7 @@ impl Driver {
             && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
     }
 
-    /// Whether no member has ever answered, and every address fails permanently. Without an answer there is no
+    /// Whether no member has ever responded, and every address fails permanently. Without a response there is no
     /// session, so no write has been sent.
     pub(crate) fn is_misconfigured(&self) -> bool {
         let fails = |address| self.connection_errors.get(address).is_some_and(MemberError::is_permanent);
@@ -407,9 +410,9 @@ impl Driver {
     /// Forgets all operations, watches and errors of a [misconfigured](Self::is_misconfigured) driver.
     pub(crate) fn start_over(&mut self) -> io::Result<()> {
         assert!(!self.has_response, "a write may be in progress");
-        for lane in 0..self.slots.len() {
-            (0..self.slots[lane].addresses.len()).for_each(|endpoint| self.detach(lane, EndpointId(endpoint)));
-            self.slots[lane] = SessionSlot::new(&self.initial_addresses, &self.client_options, self.clock.now())?;
+        for slot in 0..self.slots.len() {
+            (0..self.slots[slot].addresses.len()).for_each(|endpoint| self.detach(slot, EndpointId(endpoint)));
+            self.slots[slot] = SessionSlot::new(&self.initial_addresses, &self.client_options, self.clock.now())?;
         }
         self.inputs = Inputs::new(self.slots.len());
         self.attempt_counts.clear();
@@ -422,15 +425,15 @@ impl Driver {
         self.connections.len()
     }
 
-    /// Picks, in round-robin order, the next lane that has room for an operation. If all lanes are full, picks the next
-    /// one anyway.
+    /// Picks, in round-robin order, the next slot that has capacity for an operation. If all slots are full, picks the
+    /// next one anyway.
     fn pick_slot(&mut self) -> usize {
         let count = self.slots.len();
         let mut slots = (self.next_slot..count).chain(0..self.next_slot);
-        let with_room = slots.find(|lane| self.slots[*lane].pending_operations < self.client_options.in_flight_max);
-        let lane = with_room.unwrap_or(self.next_slot);
-        self.next_slot = if lane + 1 < count { lane + 1 } else { 0 };
-        lane
+        let with_capacity = slots.find(|slot| self.slots[*slot].pending_operations < self.client_options.in_flight_max);
+        let slot = with_capacity.unwrap_or(self.next_slot);
+        self.next_slot = if slot + 1 < count { slot + 1 } else { 0 };
+        slot
     }
 
     fn wait(&mut self, limit: Option<Time>, has_results: bool) -> io::Result<()> {
@@ -463,7 +466,7 @@ impl Driver {
         }
     }
 
-    /// Wakes the lanes whose deadline has passed. Checking all lanes in every turn would cost too much. So
+    /// Wakes the slots whose deadline has passed. Checking all slots in every iteration would cost too much. So
     /// [`Driver::step`] only moves `wake_at` earlier, and this function recomputes it once that time has come.
     fn wake_due_slots(&mut self) {
         let now = self.clock.now();
@@ -471,21 +474,21 @@ impl Driver {
             return;
         }
         self.wake_at = Time::NEVER;
-        for (lane, SessionSlot { client, .. }) in self.slots.iter().enumerate() {
+        for (slot, SessionSlot { client, .. }) in self.slots.iter().enumerate() {
             match client.deadline() {
-                Some(at) if at <= now => self.inputs.push(lane, ClientInput::Wake),
-                Some(at) => self.wake_at = at.min(self.wake_at),
+                Some(deadline) if deadline <= now => self.inputs.push(slot, ClientInput::Wake),
+                Some(deadline) => self.wake_at = deadline.min(self.wake_at),
                 None => {}
             }
         }
     }
 
-    /// Passes the collected inputs to the lanes and performs their outputs, until there are no more inputs.
+    /// Passes the collected inputs to the slots and performs their outputs, until there are no more inputs.
     fn step(&mut self) {
         let mut inputs = std::mem::take(&mut self.slot_inputs);
         let mut out = std::mem::take(&mut self.out);
-        while let Some(lane) = self.inputs.take(&mut inputs) {
-            let client = &mut self.slots[lane].client;
+        while let Some(slot) = self.inputs.take(&mut inputs) {
+            let client = &mut self.slots[slot].client;
             if let Some(cluster) = self.cluster {
                 client.join(cluster);
             }
@@ -495,23 +498,23 @@ impl Driver {
                 now = self.clock.tick();
             }
             self.cluster = client.cluster();
-            self.wake_at = client.deadline().map_or(self.wake_at, |at| at.min(self.wake_at));
+            self.wake_at = client.deadline().map_or(self.wake_at, |deadline| deadline.min(self.wake_at));
             for output in out.drain(..) {
-                self.perform(now, lane, output);
+                self.perform(now, slot, output);
             }
         }
         self.slot_inputs = inputs;
         self.out = out;
     }
 
-    fn perform(&mut self, now: Time, lane: usize, output: ClientOutput) {
+    fn perform(&mut self, now: Time, slot: usize, output: ClientOutput) {
         match output {
-            ClientOutput::Connect { endpoint } => self.attach(lane, endpoint),
-            ClientOutput::Disconnect { endpoint } => self.detach(lane, endpoint),
+            ClientOutput::Connect { endpoint } => self.attach(slot, endpoint),
+            ClientOutput::Disconnect { endpoint } => self.detach(slot, endpoint),
             ClientOutput::Send { endpoint, mut request } => {
-                let Some(key) = self.slots[lane].connection_keys[endpoint.0] else { return };
+                let Some(key) = self.slots[slot].connection_keys[endpoint.0] else { return };
                 let Some(connection) = self.connections.get_mut(key) else { return };
-                self.routes.route_request(lane, &mut request);
+                self.routes.route_request(slot, &mut request);
                 match self.encoder.encode_for_one(&request) {
                     Ok(frame) => connection.stream.push(frame),
                     // The client's options keep requests below the frame limit, so this is a bug. The attempt will time
@@ -520,45 +523,47 @@ impl Driver {
                 }
                 enqueue_once(&mut self.connections_to_flush, &mut connection.has_unsent, key);
             }
-            ClientOutput::Learned { endpoint, address } => self.slots[lane].learn_address(endpoint, address),
+            ClientOutput::Learned { endpoint, address } => self.slots[slot].learn_address(endpoint, address),
             ClientOutput::Complete { operation, outcome } => {
                 let attempts =
                     if self.attempt_counts.is_empty() { None } else { self.attempt_counts.remove(&operation) };
-                self.slots[lane].pending_operations -= 1;
+                self.slots[slot].pending_operations -= 1;
                 self.completions.push(Completion { operation, outcome, attempts: attempts.unwrap_or(1), at: now });
             }
             ClientOutput::Events { watch, next, payload } => {
                 self.watch_events.push_back(WatchEvent::Events { watch, next, payload });
             }
-            ClientOutput::WatchEnded { watch, why } => self.watch_events.push_back(WatchEvent::Ended { watch, why }),
+            ClientOutput::WatchEnded { watch, why: reason } => {
+                self.watch_events.push_back(WatchEvent::Ended { watch, why: reason })
+            }
             ClientOutput::Event(ClientEvent::Retried { operation, attempt }) => {
                 self.attempt_counts.insert(operation, attempt);
             }
             ClientOutput::Event(ClientEvent::OtherCluster { endpoint, cluster }) => {
-                let address = self.slots[lane].addresses[endpoint.0].clone();
-                tracing::debug!(lane, address, %cluster, "a member of another cluster answers");
+                let address = self.slots[slot].addresses[endpoint.0].clone();
+                tracing::debug!(slot, address, %cluster, "a member of another cluster answers");
                 self.connection_errors.insert(address, MemberError::OtherCluster(cluster));
             }
-            ClientOutput::Event(note @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
-                tracing::debug!(lane, ?note);
+            ClientOutput::Event(event @ (ClientEvent::GaveUpSession { .. } | ClientEvent::Registered { .. })) => {
+                tracing::debug!(slot, ?event);
             }
-            ClientOutput::Event(note) => tracing::trace!(lane, ?note),
-            ClientOutput::Closed => self.slots[lane].is_closed = true,
+            ClientOutput::Event(event) => tracing::trace!(slot, ?event),
+            ClientOutput::Closed => self.slots[slot].is_closed = true,
         }
     }
 
-    /// Attaches a lane to an existing connection, or opens a new one. A lane never rejoins a connection it has left.
-    fn attach(&mut self, lane: usize, endpoint: EndpointId) {
-        if self.try_attach_existing(lane, endpoint) {
+    /// Attaches a slot to an existing connection, or opens a new one. A slot never rejoins a connection it has left.
+    fn attach(&mut self, slot: usize, endpoint: EndpointId) {
+        if self.try_attach_existing(slot, endpoint) {
             return;
         }
-        match Address::from(self.slots[lane].addresses[endpoint.0].as_str()) {
-            Address::Fixed(address) => self.open_connection(lane, endpoint, vec![address]),
-            Address::Named(name) => self.resolver.start((lane, endpoint), &name),
+        match Address::from(self.slots[slot].addresses[endpoint.0].as_str()) {
+            Address::Fixed(address) => self.open_connection(slot, endpoint, vec![address]),
+            Address::Named(name) => self.resolver.start((slot, endpoint), &name),
         }
     }
 
-    /// Attaches the lanes that were waiting for a name lookup that has now finished.
+    /// Attaches the slots that were waiting for a name lookup that has now finished.
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, found)) = self.resolver.next_result() {
             let mut found = found.map_err(MemberError::from);
@@ -568,44 +573,44 @@ impl Driver {
                 let first = random().map_or(0, |random| random as usize % addresses.len());
                 addresses.rotate_left(first);
             }
-            for (lane, endpoint) in waiting {
+            for (slot, endpoint) in waiting {
                 match &found {
                     // The member's address has changed during the lookup.
-                    _ if self.slots[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
-                    Ok(_) if self.try_attach_existing(lane, endpoint) => {}
-                    Ok(addresses) => self.open_connection(lane, endpoint, addresses.clone()),
-                    Err(error) => self.fail_to_attach(lane, endpoint, error.clone()),
+                    _ if self.slots[slot].addresses[endpoint.0] != name => self.attach(slot, endpoint),
+                    Ok(_) if self.try_attach_existing(slot, endpoint) => {}
+                    Ok(addresses) => self.open_connection(slot, endpoint, addresses.clone()),
+                    Err(error) => self.fail_to_attach(slot, endpoint, error.clone()),
                 }
             }
         }
     }
 
-    /// Attaches a lane to an existing connection that accepts it. Returns false if there is none.
-    fn try_attach_existing(&mut self, lane: usize, endpoint: EndpointId) -> bool {
-        let group = lane % self.group_count;
-        let address = &self.slots[lane].addresses[endpoint.0];
-        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_slot(lane, group, address);
+    /// Attaches a slot to an existing connection that accepts it. Returns false if there is none.
+    fn try_attach_existing(&mut self, slot: usize, endpoint: EndpointId) -> bool {
+        let group = slot % self.group_count;
+        let address = &self.slots[slot].addresses[endpoint.0];
+        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_slot(slot, group, address);
         let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
-        connection.slots.insert(lane, endpoint);
+        connection.slots.insert(slot, endpoint);
         if connection.is_established {
-            self.inputs.push(lane, ClientInput::Connected { endpoint });
+            self.inputs.push(slot, ClientInput::Connected { endpoint });
         }
-        self.slots[lane].connection_keys[endpoint.0] = Some(key);
+        self.slots[slot].connection_keys[endpoint.0] = Some(key);
         true
     }
 
-    fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
+    fn open_connection(&mut self, slot: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
         let mut untried = addresses.into_iter();
         let key = self.connections.next_key();
-        let stream = match self.connect(key, &self.slots[lane].addresses[endpoint.0], &mut untried) {
+        let stream = match self.connect(key, &self.slots[slot].addresses[endpoint.0], &mut untried) {
             Ok(stream) => stream,
-            Err(error) => return self.fail_to_attach(lane, endpoint, error.into()),
+            Err(error) => return self.fail_to_attach(slot, endpoint, error.into()),
         };
-        let SessionSlot { addresses, connection_keys, .. } = &mut self.slots[lane];
+        let SessionSlot { addresses, connection_keys, .. } = &mut self.slots[slot];
         connection_keys[endpoint.0] = Some(key);
         let address = addresses[endpoint.0].clone();
-        let group = lane % self.group_count;
-        self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
+        let group = slot % self.group_count;
+        self.connections.insert(SharedConnection::new(stream, address, untried, group, (slot, endpoint)));
     }
 
     /// Starts a non-blocking connect to the first candidate. If that fails at once, tries the next one. `name` is the
@@ -636,18 +641,18 @@ impl Driver {
         Err(error)
     }
 
-    fn fail_to_attach(&mut self, lane: usize, endpoint: EndpointId, error: MemberError) {
-        self.connection_errors.insert(self.slots[lane].addresses[endpoint.0].clone(), error);
-        self.inputs.push(lane, ClientInput::Disconnected { endpoint });
+    fn fail_to_attach(&mut self, slot: usize, endpoint: EndpointId, error: MemberError) {
+        self.connection_errors.insert(self.slots[slot].addresses[endpoint.0].clone(), error);
+        self.inputs.push(slot, ClientInput::Disconnected { endpoint });
     }
 
-    fn detach(&mut self, lane: usize, endpoint: EndpointId) {
-        let Some(key) = self.slots[lane].connection_keys[endpoint.0].take() else {
-            return self.resolver.cancel(&(lane, endpoint));
+    fn detach(&mut self, slot: usize, endpoint: EndpointId) {
+        let Some(key) = self.slots[slot].connection_keys[endpoint.0].take() else {
+            return self.resolver.cancel(&(slot, endpoint));
         };
         let Some(connection) = self.connections.get_mut(key) else { return };
-        connection.slots.remove(&lane);
-        connection.detached_slots.insert(lane);
+        connection.slots.remove(&slot);
+        connection.detached_slots.insert(slot);
         if connection.slots.is_empty() {
             self.connections.remove(key);
         }
@@ -676,8 +681,8 @@ impl Driver {
                     }
                     connection.is_established = true;
                     self.connection_errors.remove(&connection.address);
-                    for (lane, endpoint) in &connection.slots {
-                        self.inputs.push(*lane, ClientInput::Connected { endpoint: *endpoint });
+                    for (slot, endpoint) in &connection.slots {
+                        self.inputs.push(*slot, ClientInput::Connected { endpoint: *endpoint });
                     }
                 }
                 Ok(false) => return,
@@ -694,22 +699,22 @@ impl Driver {
             is_login_rejected |=
                 matches!(response, ClientResponse::Rejected { rejection: Rejection::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
-                for (&lane, &endpoint) in &*slots {
-                    inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
+                for (&slot, &endpoint) in &*slots {
+                    inputs.push(slot, ClientInput::Received { endpoint, response: response.clone() });
                 }
                 return;
             }
-            let lane = routes.route_response(&mut response);
-            if let Some((lane, endpoint)) = lane.and_then(|lane| Some((lane, *slots.get(&lane)?))) {
-                inputs.push(lane, ClientInput::Received { endpoint, response });
+            let slot = routes.route_response(&mut response);
+            if let Some((slot, endpoint)) = slot.and_then(|slot| Some((slot, *slots.get(&slot)?))) {
+                inputs.push(slot, ClientInput::Received { endpoint, response });
             }
         });
-        // A lane's response may be queued behind responses for other lanes. So tell all lanes that data is arriving,
-        // or they might take the member for silent.
+        // A slot's response may be queued behind responses for other slots. So tell all slots that data is arriving, or
+        // they might conclude that the member is unresponsive.
         let now = self.clock.now();
         if was_readable && now.since(*last_notified_at) >= PROGRESS_INTERVAL {
             *last_notified_at = now;
-            slots.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
+            slots.iter().for_each(|(&slot, &endpoint)| inputs.push(slot, ClientInput::Receiving { endpoint }));
         }
         // During a TLS handshake a read can queue output, so schedule a flush.
         if stream.queued() > 0 {
@@ -757,12 +762,12 @@ impl Driver {
         self.connections_to_flush = unsent;
     }
 
-    /// Closes a connection for all its lanes.
+    /// Closes a connection for all its slots.
     fn drop_connection(&mut self, key: u64) -> Option<SharedConnection> {
         let connection = self.connections.remove(key)?;
-        for (&lane, &endpoint) in &connection.slots {
-            self.slots[lane].connection_keys[endpoint.0] = None;
-            self.inputs.push(lane, ClientInput::Disconnected { endpoint });
+        for (&slot, &endpoint) in &connection.slots {
+            self.slots[slot].connection_keys[endpoint.0] = None;
+            self.inputs.push(slot, ClientInput::Disconnected { endpoint });
         }
         Some(connection)
     }
@@ -777,7 +782,8 @@ impl Driver {
 impl SessionSlot {
     fn new(addresses: &[String], options: &ClientOptions, now: Time) -> io::Result<Self> {
         let client = Client::new(addresses.to_owned(), options.clone(), random()? as u64, now);
-        let (addresses, connection_keys) = (addresses.to_owned(), vec![None; addresses.len()]);
+        let connection_keys = vec![None; addresses.len()];
+        let addresses = addresses.to_owned();
         Ok(Self { client, addresses, connection_keys, pending_operations: 0, is_closed: false })
     }
 

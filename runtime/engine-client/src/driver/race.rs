@@ -1,4 +1,4 @@
-//! Asks several addresses so that a silent one delays the others only briefly.
+//! Queries several addresses with staggered starts, so that an unresponsive one delays the others only briefly.
 
 use iosdb_core::{Nanos, Time, client::ClientOptions};
 use iosdb_net::clock::{Clock, until};
@@ -10,14 +10,15 @@ use std::{
     },
 };
 
-/// Yields each address with its result, the quickest first. The next address is asked when the caller wants another
-/// result and no question is open, or after [`ClientOptions::race_after`].
+/// Yields each address with the result of its query, fastest first. The next address is queried when the caller wants
+/// another result and no query is in flight, or after [`ClientOptions::race_after`].
 ///
-/// Each question has a thread, which may outlive the race. So a question must have a timeout, and change nothing.
+/// Each query runs on its own thread, which may outlive the race. So a query must have a timeout, and change nothing.
 pub struct Race<T> {
-    unasked: VecDeque<String>,
-    ask: Arc<dyn Fn(&str) -> T + Send + Sync>,
-    open: usize,
+    not_started: VecDeque<String>,
+    query: Arc<dyn Fn(&str) -> T + Send + Sync>,
+    /// The number of queries whose result has not been yielded yet.
+    in_flight: usize,
     sender: Sender<(String, T)>,
     results: Receiver<(String, T)>,
     clock: Clock,
@@ -26,15 +27,16 @@ pub struct Race<T> {
 }
 
 impl<T: Send + 'static> Race<T> {
-    pub fn new(addresses: impl IntoIterator<Item = String>, ask: impl Fn(&str) -> T + Send + Sync + 'static) -> Self {
-        let unasked = addresses.into_iter().collect();
+    /// Prepares to call `query` with each address, in order. The first query starts when the iterator is advanced.
+    pub fn new(addresses: impl IntoIterator<Item = String>, query: impl Fn(&str) -> T + Send + Sync + 'static) -> Self {
+        let not_started = addresses.into_iter().collect();
         let (sender, results) = channel();
         let delay = ClientOptions::default().race_after;
         Self {
             delay,
-            unasked,
-            ask: Arc::new(ask),
-            open: 0,
+            not_started,
+            query: Arc::new(query),
+            in_flight: 0,
             sender,
             results,
             clock: Clock::default(),
@@ -42,34 +44,34 @@ impl<T: Send + 'static> Race<T> {
         }
     }
 
-    /// Sets the time after which the next address is asked.
+    /// Sets the time after which the next address is queried.
     pub(super) fn with_delay(self, delay: Nanos) -> Self {
         Self { delay, ..self }
     }
 
-    /// Asks all remaining addresses now, and ends the race after `time` at the latest.
+    /// Queries all remaining addresses now, and makes the iterator end after `time` at the latest.
     pub fn finish_within(&mut self, time: Nanos) {
         self.deadline = self.deadline.min(self.clock.now() + time);
-        while !self.unasked.is_empty() {
-            self.ask_next();
+        while !self.not_started.is_empty() {
+            self.query_next();
         }
     }
 
-    /// Adds a question of another kind, and asks it now.
+    /// Adds an address with its own query function, and starts that query now.
     #[expect(clippy::disallowed_methods, reason = "a blocking connect cannot be cancelled")]
-    pub fn add(&mut self, address: String, ask: impl FnOnce(&str) -> T + Send + 'static) {
+    pub fn add(&mut self, address: String, query: impl FnOnce(&str) -> T + Send + 'static) {
         let sender = self.sender.clone();
-        self.open += 1;
+        self.in_flight += 1;
         std::thread::spawn(move || {
-            let result = ask(&address);
+            let result = query(&address);
             _ = sender.send((address, result));
         });
     }
 
-    fn ask_next(&mut self) {
-        if let Some(address) = self.unasked.pop_front() {
-            let ask = self.ask.clone();
-            self.add(address, move |address| ask(address));
+    fn query_next(&mut self) {
+        if let Some(address) = self.not_started.pop_front() {
+            let query = self.query.clone();
+            self.add(address, move |address| query(address));
         }
     }
 }
@@ -78,19 +80,19 @@ impl<T: Send + 'static> Iterator for Race<T> {
     type Item = (String, T);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.open == 0 {
-            self.ask_next();
+        if self.in_flight == 0 {
+            self.query_next();
         }
-        while self.open > 0 {
+        while self.in_flight > 0 {
             let now = self.clock.now();
-            let limit = if self.unasked.is_empty() { self.deadline } else { now + self.delay };
+            let limit = if self.not_started.is_empty() { self.deadline } else { now + self.delay };
             match self.results.recv_timeout(until(now, limit)) {
                 Ok(result) => {
-                    self.open -= 1;
+                    self.in_flight -= 1;
                     return Some(result);
                 }
-                Err(_) if self.unasked.is_empty() => break,
-                Err(_) => self.ask_next(),
+                Err(_) if self.not_started.is_empty() => break,
+                Err(_) => self.query_next(),
             }
         }
         None
@@ -99,6 +101,9 @@ impl<T: Send + 'static> Iterator for Race<T> {
 
 impl<T> std::fmt::Debug for Race<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Race").field("unasked", &self.unasked).field("open", &self.open).finish_non_exhaustive()
+        f.debug_struct("Race")
+            .field("not_started", &self.not_started)
+            .field("in_flight", &self.in_flight)
+            .finish_non_exhaustive()
     }
 }

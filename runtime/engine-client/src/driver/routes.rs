@@ -1,9 +1,9 @@
-//! Routes each response to the right lane. A *lane* is one of several client state machines that share a connection.
-//! Each lane has its own session, and chooses the tags of its requests independently of the other lanes.
+//! Routes each response to the right slot. A *slot* is one of several client state machines that share a connection.
+//! Each slot has its own session, and chooses the tags of its requests independently of the other slots.
 //!
-//! A request with tag `t` is sent with tag `t * slot_count + lane`, and the response gets its original tag back. The
-//! response to a write has no tag, but names a session. Such a response goes to the lane that last sent a write in that
-//! session. An invalid response from a node may reach any lane or none. That is harmless, because a lane ignores
+//! A request with tag `t` is sent with tag `t * slot_count + slot`, and the response gets its original tag back. The
+//! response to a write has no tag, but names a session. Such a response goes to the slot that last sent a write in that
+//! session. An invalid response from a node may reach any slot or none. That is harmless, because a slot ignores
 //! unexpected responses.
 
 use iosdb_core::{
@@ -12,6 +12,7 @@ use iosdb_core::{
 };
 use std::collections::BTreeMap;
 
+/// The state needed to route responses to slots.
 #[derive(Debug)]
 pub(super) struct Routes {
     slot_count: u64,
@@ -29,20 +30,20 @@ impl Routes {
         }
     }
 
-    /// Prepares a request so that its response is routed back to `lane`.
-    pub fn route_request(&mut self, lane: usize, request: &mut ClientRequest) {
+    /// Prepares a request so that its response is routed back to `slot`.
+    pub fn route_request(&mut self, slot: usize, request: &mut ClientRequest) {
         let tag = match &mut request.body {
-            Body::Write { session, .. } if self.session_by_slot[lane] != Some(*session) => {
-                return self.assign_session(lane, *session);
+            Body::Write { session, .. } if self.session_by_slot[slot] != Some(*session) => {
+                return self.assign_session(slot, *session);
             }
             Body::Write { .. } | Body::Inquire { request: RequestKey::Write(..) } => return,
             Body::Inquire { request: RequestKey::Tag(tag) } => tag,
             _ => &mut request.tag,
         };
-        *tag = *tag * self.slot_count + lane as u64;
+        *tag = *tag * self.slot_count + slot as u64;
     }
 
-    /// Returns the lane that a response belongs to, and restores the lane's own tag in it.
+    /// Returns the slot that a response belongs to, and restores the slot's own tag in it.
     pub fn route_response(&self, response: &mut ClientResponse) -> Option<usize> {
         match response {
             ClientResponse::Written { session, .. }
@@ -64,19 +65,19 @@ impl Routes {
             | ClientResponse::SnapshotBlock { tag, .. }
             | ClientResponse::ClusterQuery { tag, .. }
             | ClientResponse::Membership { tag, .. } => {
-                let lane = *tag % self.slot_count;
+                let slot = *tag % self.slot_count;
                 *tag /= self.slot_count;
-                Some(lane as usize)
+                Some(slot as usize)
             }
         }
     }
 
-    fn assign_session(&mut self, lane: usize, session: SessionId) {
-        if let Some(old) = self.session_by_slot[lane].replace(session) {
+    fn assign_session(&mut self, slot: usize, session: SessionId) {
+        if let Some(old) = self.session_by_slot[slot].replace(session) {
             self.slot_by_session.remove(&old);
         }
-        if let Some(other) = self.slot_by_session.insert(session, lane) {
-            // Two lanes have the same session. Only a faulty node causes that.
+        if let Some(other) = self.slot_by_session.insert(session, slot) {
+            // Two slots have the same session. Only a faulty node causes that.
             self.session_by_slot[other] = None;
         }
     }
@@ -110,15 +111,15 @@ mod tests {
     fn every_slot_gets_its_own_tags_back() {
         let mut routes = Routes::new(3);
         let mut wire_tags = Vec::new();
-        for lane in 0..3 {
+        for slot in 0..3 {
             for slot_tag in [0, 1, 77] {
                 let mut request = ClientRequest::new(slot_tag, Body::Register);
-                routes.route_request(lane, &mut request);
+                routes.route_request(slot, &mut request);
                 let ClientRequest { tag, body: Body::Register, .. } = request else { unreachable!() };
                 assert!(!wire_tags.contains(&tag), "{tag} is used twice");
                 wire_tags.push(tag);
                 let mut response = ClientResponse::Done { tag };
-                assert_eq!(routes.route_response(&mut response), Some(lane));
+                assert_eq!(routes.route_response(&mut response), Some(slot));
                 assert_eq!(response, ClientResponse::Done { tag: slot_tag });
             }
         }
@@ -130,10 +131,10 @@ mod tests {
         routes.route_request(1, &mut write(5));
         assert_eq!(routes.route_response(&mut written(5)), Some(1));
         assert_eq!(routes.route_response(&mut written(6)), None);
-        // The lane switches to a new session.
+        // The slot switches to a new session.
         routes.route_request(1, &mut write(6));
         assert_eq!((routes.route_response(&mut written(5)), routes.route_response(&mut written(6))), (None, Some(1)));
-        // If a faulty node gives two lanes the same session, the lane that wrote last gets the response.
+        // If a faulty node gives two slots the same session, the slot that wrote last gets the response.
         routes.route_request(0, &mut write(6));
         assert_eq!(routes.route_response(&mut written(6)), Some(0));
         routes.route_request(1, &mut write(6));

@@ -38,7 +38,7 @@ const DROP_TIMEOUT: Nanos = Nanos::secs(5);
 /// The callers' handle to the background thread. Dropping the handle closes the client in the background.
 pub struct Worker<T: Tasks = ()> {
     shared: Arc<Shared<T>>,
-    /// This monitor closes when the thread ends.
+    /// This monitor closes when the thread exits.
     thread: Monitor<()>,
     next_id: AtomicU64,
 }
@@ -55,16 +55,16 @@ struct Shared<T: Tasks> {
 
 #[derive(Default)]
 struct Queue<T: Tasks> {
-    /// Calls that wait for room in the driver: lease refreshes first, then the others by deadline. A dropped future
+    /// Calls that wait for capacity in the driver: lease refreshes first, then the others by deadline. A dropped future
     /// removes its call, so the queue holds at most one call for each live future.
     calls: BTreeMap<(Time, TaskId), Call>,
     /// The thread takes all pending commands in each iteration.
     commands: Vec<Command<T>>,
-    /// The deadline for closing. Once it is set, no new work is accepted, and the thread ends by this time.
+    /// The deadline for closing. Once it is set, no new work is accepted, and the thread exits by this time.
     close_deadline: Option<Time>,
     /// The thread was woken and has not looked at the queue yet.
     is_notified: bool,
-    /// The thread's event loop has ended.
+    /// The thread's event loop has exited.
     has_stopped: bool,
     /// The failed connections at the time when a call last failed.
     connection_errors: MemberErrors,
@@ -87,6 +87,7 @@ enum Command<T: Tasks> {
 }
 
 impl<T: Tasks> Worker<T> {
+    /// Starts the background thread, with a driver for the members at `addresses`.
     pub fn start(addresses: &[String], client: ClientOptions, tls: Option<Tls>) -> Result<Self, CallError> {
         // Calls get a quarter of the driver's capacity. The rest is reserved for locks and leases.
         let calls_max = client.operations_max.div_ceil(4);
@@ -133,10 +134,12 @@ impl<T: Tasks> Worker<T> {
         Ok((id, monitor))
     }
 
+    /// Reports that the reader of a watch has consumed `bytes` of events, so that the cluster may send more.
     pub fn return_credit(&self, id: TaskId, bytes: usize) {
         self.send(Command::ReturnCredit { id, bytes });
     }
 
+    /// Cancels a watch.
     pub fn unwatch(&self, id: TaskId) {
         self.send(Command::Unwatch { id });
     }
@@ -148,7 +151,7 @@ impl<T: Tasks> Worker<T> {
         Ok(id)
     }
 
-    /// Passes a further command to a task. Has no effect once the thread has ended.
+    /// Passes a further command to a task. Has no effect once the thread has exited.
     pub fn command(&self, id: TaskId, command: T::Command) {
         self.send(Command::Task { id, command });
     }
@@ -158,6 +161,7 @@ impl<T: Tasks> Worker<T> {
         self.shared.seems_replaced.load(Ordering::Relaxed)
     }
 
+    /// The connections that had failed when a call last failed.
     pub fn connection_errors(&self) -> MemberErrors {
         self.shared.queue().connection_errors.clone()
     }
@@ -249,7 +253,8 @@ mod tests {
         task::Context,
     };
 
-    /// Returns a worker whose driver has no room for another call, and the listener of a member that never answers.
+    /// Returns a worker whose driver has no capacity for another call, and the listener of a member that never
+    /// responds.
     fn full_worker() -> (Worker, TcpListener) {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
@@ -290,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn closing_ends_queued_calls_and_rejects_new_ones() {
+    fn closing_fails_queued_calls_and_rejects_new_ones() {
         let (worker, _silent) = full_worker();
         let mut queued = pin!(write(&worker, Nanos::secs(600)));
         poll_once(queued.as_mut());

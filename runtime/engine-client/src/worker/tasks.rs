@@ -9,6 +9,7 @@ use iosdb_core::{
 
 /// All tasks of one client. They share its session and connections. The defaults describe a client without tasks.
 pub trait Tasks: Default + Send + 'static {
+    /// A message from a caller that starts a task or is passed to one.
     type Command: Send;
 
     /// Whether this request [goes first](Driver::with_urgent).
@@ -16,11 +17,13 @@ pub trait Tasks: Default + Send + 'static {
         false
     }
 
+    /// Handles a command for the task `id`.
     fn execute(&mut self, _id: TaskId, _command: Self::Command) {}
 
-    /// Asks all tasks to release what they hold and to end.
+    /// Tells all tasks to release what they hold and to finish.
     fn release_all(&mut self) {}
 
+    /// Whether no task is running.
     fn are_finished(&self) -> bool {
         true
     }
@@ -39,8 +42,8 @@ pub trait Tasks: Default + Send + 'static {
     /// Processes all inputs, and wakes the tasks whose deadline has passed.
     fn advance(&mut self, _driver: &mut Driver) {}
 
-    /// Ends all tasks without sending any request, because the thread is stopping.
-    fn abandon(&mut self, _why: &str) {}
+    /// Fails all tasks without sending any request, because the thread is stopping.
+    fn abandon(&mut self, _reason: &str) {}
 }
 
 impl Tasks for () {

@@ -29,8 +29,15 @@ pub(super) struct EventLoop<T: Tasks> {
 
 impl<T: Tasks> EventLoop<T> {
     pub fn new(driver: Driver, shared: Arc<Shared<T>>, calls_max: usize) -> Self {
-        let (calls, watch_ids, watches, tasks) = Default::default();
-        Self { driver, shared, calls, calls_max, watch_ids, watches, tasks }
+        Self {
+            driver,
+            shared,
+            calls: BTreeMap::new(),
+            calls_max,
+            watch_ids: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            tasks: T::default(),
+        }
     }
 
     pub fn run(mut self) {
@@ -73,14 +80,14 @@ impl<T: Tasks> EventLoop<T> {
         Ok(())
     }
 
-    /// Takes all commands, and as many calls as the driver has room for. Returns the deadline for closing, and the
+    /// Takes all commands, and as many calls as the driver has capacity for. Returns the deadline for closing, and the
     /// deadline of the next queued call.
     fn drain_queue(&mut self) -> (Option<Time>, Option<Time>) {
         let now = self.driver.now();
         let mut queue = self.shared.queue();
         queue.is_notified = false;
-        // A call whose deadline has passed needs no capacity: the driver ends it at once, as not done. A lease refresh
-        // does not wait for capacity either: it is sorted into the queue as if its deadline were `Time::ZERO`.
+        // A call whose deadline has passed needs no capacity: the driver completes it at once, as not done. A lease
+        // refresh does not wait for capacity either: it is sorted into the queue as if its deadline were `Time::ZERO`.
         while let Some(first) = queue.calls.first_entry()
             && (self.calls.len() < self.calls_max || first.key().0 <= now)
         {
@@ -116,6 +123,7 @@ impl<T: Tasks> EventLoop<T> {
         }
     }
 
+    /// Passes the driver's completions and watch events to the callers and tasks that wait for them.
     fn deliver(&mut self) {
         for Completion { operation, outcome, .. } in self.driver.completions().collect::<Vec<_>>() {
             match self.calls.remove(&operation) {
@@ -136,7 +144,7 @@ impl<T: Tasks> EventLoop<T> {
     }
 
     /// Converts an outcome to the result of a call. The result is [`CallError::Unreachable`] if the call timed out
-    /// without taking effect, no member refused it, and some connection has failed.
+    /// without taking effect, no member rejected it, and some connection has failed.
     fn with_connection_errors(&self, outcome: Outcome) -> CallResult {
         if !matches!(outcome, Outcome::Done { .. }) {
             self.shared.queue().connection_errors = self.driver.connection_errors();
