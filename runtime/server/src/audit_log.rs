@@ -1,4 +1,4 @@
-//! Writes the node's part of the audit log: changes, refused requests, and operators' requests with their outcomes.
+//! Writes the node's part of the audit log: changes, rejected requests, and operators' requests with their outcomes.
 
 use iosdb_core::{
     Caller, ConnectionId, Index, Nanos, NodeEvent, Output, Time,
@@ -8,21 +8,22 @@ use iosdb_core::{
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How many refusals are logged for one tenant (a user or an IP address) before the tenant is rate-limited.
+/// How many rejections are logged for one tenant (a user or an IP address) before the tenant is rate-limited.
 const REJECTIONS_BURST: u32 = 10;
-/// How many different reasons of a tenant pass its rate limit, so that one repeated request hides no other.
+/// How many distinct rejection reasons per tenant bypass the rate limit, so that a request that is rejected repeatedly
+/// does not hide other rejections.
 const REASONS_MAX: usize = 32;
 /// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
 const LIMITERS_MAX: usize = 1024;
 /// All rate limiters are reset at this interval, so that a tenant cannot silence the log for long.
 const LIMITERS_TTL: Nanos = Nanos::secs(60);
-/// Maximum length of each list: recent downloads, recent readers, and the requests that wait for an answer.
+/// Maximum length of each list: recent downloads, recent readers, and the requests that wait for a response.
 const REMEMBERED_MAX: usize = 64;
-/// After this long without an answer, a request's outcome is logged as unknown. The node sends no answer if the client
-/// has disconnected.
+/// After this long without a response, a request's outcome is logged as unknown. The node sends no response if the
+/// client has disconnected.
 const RESPONSE_TIMEOUT: Nanos = Nanos::secs(30);
 
-/// An operator's request that has no answer yet.
+/// An operator's request that has no response yet.
 struct Pending {
     client: (ConnectionId, RequestKey),
     caller: Caller,
@@ -39,17 +40,19 @@ impl Pending {
 
 #[derive(Default)]
 pub(crate) struct AuditLog {
-    /// The end of the log when the member started. The previous process may have logged any change up to here. Which
-    /// ones is not recorded, so they are marked, and not left out.
+    /// The last index of the log when the member started. The previous process may already have written audit lines for
+    /// the changes up to this index. There is no record of which ones, so these changes are logged as "replayed" rather
+    /// than omitted.
     recovered: Index,
     /// The rate limiter of each tenant. The key `None` holds the limiter that all further tenants share.
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_reset_at: Time,
-    /// The reasons that were logged since the limiters were reset; at most [`LIMITERS_MAX`].
+    /// The rejection reasons that were logged since the limiters were reset; at most [`LIMITERS_MAX`].
     reasons: Vec<(Tenant, Box<str>)>,
     /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
     downloads: VecDeque<(Caller, Index)>,
-    /// The callers with a logged read since the limiters were reset. An archive reads several times a second.
+    /// The callers with a logged read since the limiters were reset. Only a caller's first read is logged, because a
+    /// continuous backup reads several times a second.
     readers: VecDeque<Caller>,
     pending: VecDeque<Pending>,
 }
@@ -63,11 +66,11 @@ impl AuditLog {
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
             Output::Event(
-                note @ (NodeEvent::Audit { .. }
+                event @ (NodeEvent::Audit { .. }
                 | NodeEvent::AuditedRead { .. }
                 | NodeEvent::Admin { .. }
                 | NodeEvent::Denied { .. }),
-            ) => self.log(now, note),
+            ) => self.log(now, event),
             Output::Reply { connection, response } if !self.pending.is_empty() => {
                 self.log_response(*connection, response)
             }
@@ -75,8 +78,8 @@ impl AuditLog {
         }
     }
 
-    /// Logs the requests that got no answer in time. When the rate limiters are due to be reset, also logs how many
-    /// suppressed refusals have not been reported yet.
+    /// Logs the requests that got no response in time. When the rate limiters are due to be reset, also logs how many
+    /// suppressed rejections have not been reported yet.
     pub(crate) fn expire(&mut self, now: Time) {
         while let Some(pending) = self.pending.pop_front_if(|first| first.deadline <= now) {
             pending.log("unknown");
@@ -93,29 +96,30 @@ impl AuditLog {
     }
 
     #[cold]
-    fn log(&mut self, now: Time, note: &NodeEvent) {
-        match note {
-            NodeEvent::Audit { index, caller, what } if *index <= self.recovered => {
-                tracing::info!(target: "audit", %caller, %what, %index, "replayed");
+    fn log(&mut self, now: Time, event: &NodeEvent) {
+        match event {
+            NodeEvent::Audit { index, caller, what: description } if *index <= self.recovered => {
+                tracing::info!(target: "audit", %caller, what = %description, %index, "replayed");
             }
-            NodeEvent::Audit { index, caller, what } => {
-                tracing::info!(target: "audit", %caller, %what, %index, "changed")
+            NodeEvent::Audit { index, caller, what: description } => {
+                tracing::info!(target: "audit", %caller, what = %description, %index, "changed")
             }
-            NodeEvent::AuditedRead { caller, what } if !self.readers.contains(caller) => {
-                tracing::info!(target: "audit", %caller, %what, "read");
+            NodeEvent::AuditedRead { caller, what: description } if !self.readers.contains(caller) => {
+                tracing::info!(target: "audit", %caller, what = %description, "read");
                 self.readers.push_front(caller.clone());
                 self.readers.truncate(REMEMBERED_MAX);
             }
             NodeEvent::Denied { caller, denial, request } => {
                 let tenant = caller.borrowed().tenant();
                 let is_new = denial.reason().is_some_and(|reason| self.admit_reason(tenant, reason));
-                if let Some(suppressed) = is_new.then_some(0).or_else(|| self.limiter_of(tenant).record(now)) {
-                    let why = denial.reason().map(tracing::field::display);
+                let suppressed = if is_new { Some(0) } else { self.limiter_of(tenant).record(now) };
+                if let Some(suppressed) = suppressed {
+                    let reason = denial.reason().map(tracing::field::display);
                     let denial = denial.kind();
-                    tracing::warn!(target: "audit", %caller, %request, ?denial, why, suppressed, "refused");
+                    tracing::warn!(target: "audit", %caller, %request, ?denial, why = reason, suppressed, "refused");
                 }
             }
-            NodeEvent::Admin { caller, request, client } if !self.continues_download(caller, request) => {
+            NodeEvent::Admin { caller, request, client } if !self.record_download(caller, request) => {
                 let change = if let Admin::ChangeMembers { change, .. } = &**request { Some(change) } else { None };
                 let change = change.map(tracing::field::debug);
                 tracing::info!(target: "audit", %caller, %request, change, "administration requested");
@@ -136,7 +140,8 @@ impl AuditLog {
 
     #[cold]
     fn log_response(&mut self, connection: ConnectionId, response: &ClientResponse) {
-        let Some(position) = self.pending.iter().position(|it| it.client == (connection, response.key())) else {
+        let Some(position) = self.pending.iter().position(|pending| pending.client == (connection, response.key()))
+        else {
             return;
         };
         let outcome = match response {
@@ -149,12 +154,14 @@ impl AuditLog {
         self.pending.remove(position);
     }
 
-    /// Remembers a reason if it is new and there is room. Returns whether it did.
+    /// Remembers a rejection reason if it is new for this tenant and the limits allow it. Returns whether it was added.
     fn admit_reason(&mut self, tenant: Tenant, reason: &str) -> bool {
-        let mut known = self.reasons.iter().filter(|(other, _)| *other == tenant);
-        let has_capacity = self.reasons.len() < LIMITERS_MAX && known.clone().count() < REASONS_MAX;
-        let is_admitted = has_capacity && known.all(|(_, other)| **other != *reason);
-        self.reasons.extend(is_admitted.then(|| (tenant, reason.into())));
+        let mut known_reasons = self.reasons.iter().filter(|(other, _)| *other == tenant);
+        let has_capacity = self.reasons.len() < LIMITERS_MAX && known_reasons.clone().count() < REASONS_MAX;
+        let is_admitted = has_capacity && known_reasons.all(|(_, other)| **other != *reason);
+        if is_admitted {
+            self.reasons.push((tenant, reason.into()));
+        }
         is_admitted
     }
 
@@ -165,9 +172,9 @@ impl AuditLog {
             .or_insert_with(|| LogLimiter::with_burst(REJECTIONS_BURST))
     }
 
-    /// Whether a request continues a backup download that the audit log already shows. The block number alone does not
-    /// tell, because a client may begin with any block.
-    fn continues_download(&mut self, caller: &Caller, request: &Admin) -> bool {
+    /// Records a request for a snapshot block, and returns whether it continues a backup download that the audit log
+    /// already shows. The block number alone is not enough to decide that, because a client may begin with any block.
+    fn record_download(&mut self, caller: &Caller, request: &Admin) -> bool {
         let Admin::SnapshotBlock { meta, number } = request else { return false };
         let download = (caller.clone(), meta.index);
         if self.downloads.contains(&download) {

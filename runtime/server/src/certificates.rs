@@ -15,7 +15,8 @@ pub(crate) struct PortCertificates {
 }
 
 impl PortCertificates {
-    /// Generated certificates are left out, because no authority vouches for their dates and names.
+    /// The status of each port's certificate. Generated certificates are omitted, because no CA vouches for their dates
+    /// and names.
     fn statuses(&self) -> impl Iterator<Item = TlsStatus> {
         self.clients.iter().chain(&self.peers).filter(|port| !port.is_generated()).map(Certificates::status)
     }
@@ -28,16 +29,17 @@ impl PortCertificates {
     /// Reports the validity period of the certificate that expires first, and problems with any of the certificates.
     pub(crate) fn report(&self) -> Option<Certificate> {
         self.clients.as_ref().or(self.peers.as_ref())?;
-        let all: Vec<TlsStatus> = self.statuses().collect();
-        let first_to_expire = all.iter().min_by_key(|status| status.expires);
-        let others = self.clients.iter().chain(&self.peers).flat_map(|port| port.other_expiries(unix_seconds()));
+        let statuses: Vec<TlsStatus> = self.statuses().collect();
+        let first_to_expire = statuses.iter().min_by_key(|status| status.expires);
+        let other_expiries =
+            self.clients.iter().chain(&self.peers).flat_map(|port| port.other_expiries(unix_seconds()));
         Some(Certificate {
-            others: BTreeSet::from_iter(others).into_iter().collect(),
+            others: BTreeSet::from_iter(other_expiries).into_iter().collect(),
             not_before: first_to_expire.map_or(0, |status| status.valid_from),
             not_after: first_to_expire.map_or(NO_END, |status| status.expires),
-            reload_error: all.iter().find_map(|status| status.reload_error.clone()),
-            is_for_servers: all.iter().all(|status| status.is_for_servers),
-            defect: all.iter().find_map(|status| status.defect.clone()),
+            reload_error: statuses.iter().find_map(|status| status.reload_error.clone()),
+            is_for_servers: statuses.iter().all(|status| status.is_for_servers),
+            defect: statuses.iter().find_map(|status| status.defect.clone()),
             is_generated: self.clients.as_ref().is_some_and(Certificates::is_generated),
             has_anonymous_peers: self.peers.as_ref().is_some_and(|peers| !peers.needs_certificates()),
             shares_authority: self.clients.as_ref().and_then(|clients| clients.shares_authority(self.peers.as_ref()?)),

@@ -1,35 +1,36 @@
-//! The surveys that this member conducts for its clients: a question to every member, and the wait for the answers.
+//! The cluster-wide queries that this member runs for its clients: it sends a query to every member, and collects the
+//! replies.
 //!
-//! A browser can reach only one member, and the same may be true of a client behind a load balancer. The member
-//! that a client reaches therefore forwards the question to the other members. A survey needs no leader. This file has
-//! no clock and no socket.
+//! A browser can reach only one member, and the same may be true of a client behind a load balancer. The member that a
+//! client reaches therefore forwards the query to the other members. A cluster-wide query needs no leader. This file
+//! has no clock and no socket.
 
 use iosdb_core::{Caller, ConnectionId, Nanos, NodeId, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
 
-/// How long a survey waits for the members, unless the node itself waits longer.
+/// How long a query waits for the members' replies, unless the node's own timeout is longer.
 const TIMEOUT: Nanos = Nanos::secs(2);
-/// The shortest time between the starts of two surveys. Any user may ask, and each survey costs all members some work.
+/// The minimum time between the starts of two queries. Any user may request one, and each costs all members some work.
 const INTERVAL: Nanos = Nanos::millis(50);
 /// The maximum number of queued requests: in total, and per tenant.
 const WAITING_MAX: usize = 64;
 const WAITING_PER_TENANT_MAX: usize = 16;
-/// The cost of a survey in the fair queue. It is so large that a tenant starts only one survey before the queue serves
+/// The cost of a query in the fair queue. It is so large that a tenant starts only one query before the queue serves
 /// the next tenant.
 const COST_BYTES: usize = 4 << 10;
 
-/// The answer of a member, or why there is none.
+/// One member's part of the result: its encoded reply, or the reason why there is none.
 pub(crate) type Part = Result<Vec<u8>, Silence>;
 pub(crate) type Parts = BTreeMap<NodeId, Part>;
 
 const NO_RESPONSE: Part = Err(Silence::Timeout);
 
-/// Why a survey lacks the answer of a member.
+/// Why a cluster-wide query has no reply from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Silence {
     NoLink,
     Timeout,
-    /// The member runs a version that does not support surveys, or that answers in another format.
+    /// The member runs a version that does not support cluster-wide queries, or that replies in another format.
     OtherVersion,
     /// The member's copy of the users and roles is out of date.
     StalePermissions,
@@ -68,8 +69,8 @@ pub(crate) struct ClusterQueries {
 }
 
 impl ClusterQueries {
-    /// Surveys are numbered upward from `last_number`, which must differ between runs of the process. Otherwise a late
-    /// answer to a survey of an earlier run could match a new survey, and reach a client with other rights.
+    /// Queries are numbered upward from `last_number`, which must differ between runs of the process. Otherwise a late
+    /// reply to a query of an earlier run could match a new query, and reach a client with different permissions.
     pub(crate) fn new(last_number: u64) -> Self {
         Self { waiting: FairQueue::default(), next_start: Time::ZERO, running: BTreeMap::new(), last_number }
     }
@@ -84,8 +85,8 @@ impl ClusterQueries {
         has_capacity
     }
 
-    /// Queues the survey that collects the data for the console's overview. This member asks for itself, so the limits
-    /// of the queue do not apply, and no connection gets the result.
+    /// Queues the query that collects the data for the console's overview. This member is the caller itself, so the
+    /// limits of the queue do not apply, and no connection gets the result.
     pub(crate) fn push_overview(&mut self) {
         let request = ClusterQueryRequest {
             connection: ConnectionId(0),
@@ -101,7 +102,7 @@ impl ClusterQueries {
         self.running.values().map(|cluster_query| cluster_query.deadline).chain(start).min()
     }
 
-    /// Starts the next survey of `members` if one is due, and returns it with its number.
+    /// Starts the next query to `members` if one is due, and returns it with its number.
     pub(crate) fn start(
         &mut self,
         now: Time,
@@ -119,13 +120,14 @@ impl ClusterQueries {
         Some((self.last_number, request))
     }
 
+    /// Records a member's reply to the query with this number. It is ignored if that query has already finished.
     pub(crate) fn record(&mut self, number: u64, member: NodeId, part: Part) {
         if let Some(cluster_query) = self.running.get_mut(&number) {
             cluster_query.parts.entry(member).and_modify(|awaited| *awaited = part);
         }
     }
 
-    /// Takes a survey that is complete or has timed out.
+    /// Takes a query that is complete or has timed out.
     pub(crate) fn take_finished(&mut self, now: Time) -> Option<(ClusterQueryRequest, Parts)> {
         let is_finished = |cluster_query: &Running| {
             cluster_query.deadline <= now || cluster_query.parts.values().all(|part| *part != NO_RESPONSE)
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_requests_is_paced_and_leaves_room_for_others() {
+    fn a_flood_of_requests_is_paced_and_leaves_capacity_for_others() {
         let mut cluster_queries = ClusterQueries::new(0);
         assert_eq!((0..1000).filter(|_| cluster_queries.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
         assert!(cluster_queries.push(request("root")));

@@ -19,8 +19,8 @@ macro_rules! kinds {
 
         const NAMES: &[&str] = &[$($name,)+];
 
-        fn kind(note: &NodeEvent) -> Kind {
-            match note {
+        fn kind(event: &NodeEvent) -> Kind {
+            match event {
                 $(NodeEvent::$kind { .. } => Kind::$kind,)+
             }
         }
@@ -128,16 +128,16 @@ impl NodeEventLogger {
     }
 
     /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `is_voter` is false on a learner.
-    pub(crate) fn record(&mut self, now: Time, note: &NodeEvent, is_voter: bool) {
-        let kind = kind(note) as usize;
+    pub(crate) fn record(&mut self, now: Time, event: &NodeEvent, is_voter: bool) {
+        let kind = kind(event) as usize;
         // Every request causes several events. Only one thread writes the counter, so the costly atomic addition is not
         // needed.
         let count = self.counts[kind].inner();
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        if log_if_verbose(note) {
+        if log_if_verbose(event) {
             return;
         }
-        let link_peer = match note {
+        let link_peer = match event {
             NodeEvent::Verified { peer, .. } | NodeEvent::LinkRejected { peer, .. } => Some(*peer),
             _ => None,
         };
@@ -146,15 +146,15 @@ impl NodeEventLogger {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
             }
-            log(note, is_voter);
+            log(event, is_voter);
         }
     }
 }
 
 /// If the event is too frequent or too detailed for operators, logs it below `info` and returns true. Returns false for
 /// all other events, without logging.
-fn log_if_verbose(note: &NodeEvent) -> bool {
-    match note {
+fn log_if_verbose(event: &NodeEvent) -> bool {
+    match event {
         // `DiskFull` repeats at every write attempt. Operators learn of a full disk from [`crate::conditions`].
         NodeEvent::DiskFull { .. }
         | NodeEvent::Ignored(_)
@@ -174,7 +174,7 @@ fn log_if_verbose(note: &NodeEvent) -> bool {
         | NodeEvent::Widened { .. }
         | NodeEvent::LimitReached(_)
         | NodeEvent::Expired { .. }
-        | NodeEvent::Reassigned { .. } => tracing::debug!(?note),
+        | NodeEvent::Reassigned { .. } => tracing::debug!(note = ?event),
         // [`crate::slow`] logs slow requests.
         NodeEvent::Slow { .. } => {}
         // [`crate::audit_log`] logs the following events.
@@ -192,15 +192,15 @@ fn log_if_verbose(note: &NodeEvent) -> bool {
         | NodeEvent::QuorumReadConfirmed { .. }
         | NodeEvent::ReadIndexServed { .. }
         | NodeEvent::LeaseRead { .. }
-        | NodeEvent::LeaseExpired { .. } => tracing::trace!(?note),
+        | NodeEvent::LeaseExpired { .. } => tracing::trace!(note = ?event),
         _ => return false,
     }
     true
 }
 
 /// Logs an event for operators.
-fn log(note: &NodeEvent, is_voter: bool) {
-    match note {
+fn log(event: &NodeEvent, is_voter: bool) {
+    match event {
         NodeEvent::Opened { incarnation, promised, unknown, loss } => {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
             if *loss || *unknown > 0 {
@@ -212,15 +212,15 @@ fn log(note: &NodeEvent, is_voter: bool) {
         }
         NodeEvent::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         NodeEvent::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
-        NodeEvent::LinkRejected { peer, why } => {
-            tracing::warn!(%peer, %why, "a link between this member and a peer is refused")
+        NodeEvent::LinkRejected { peer, why: reason } => {
+            tracing::warn!(%peer, why = %reason, "a link between this member and a peer is refused")
         }
         NodeEvent::Leading { view, recovered } => tracing::info!(%view, %recovered, "leading"),
         NodeEvent::WindowOpened { view, commit_index } => tracing::info!(%view, %commit_index, "taking requests"),
-        NodeEvent::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
+        NodeEvent::SteppedDown { view, why: reason } => tracing::info!(%view, why = ?reason, "stepped down"),
         NodeEvent::HandingOver { to } => tracing::info!(%to, "handing over to a member with a better role"),
         NodeEvent::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
-        NodeEvent::Quarantined(why) => tracing::error!("this member is in quarantine: {why}"),
+        NodeEvent::Quarantined(reason) => tracing::error!("this member is in quarantine: {reason}"),
         NodeEvent::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
         NodeEvent::Whole => tracing::info!("all lost records are repaired"),
         NodeEvent::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
@@ -242,7 +242,7 @@ fn log(note: &NodeEvent, is_voter: bool) {
                 "the data of a peer differs from this member's. Keep copies of both data directories"
             );
         }
-        _ => tracing::info!(?note),
+        _ => tracing::info!(note = ?event),
     }
 }
 
@@ -253,23 +253,23 @@ mod tests {
 
     #[test]
     fn events_for_operators_are_rate_limited_per_peer() {
-        let mut log = NodeEventLogger::new(&Registry::default());
-        let refused = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
+        let mut logger = NodeEventLogger::new(&Registry::default());
+        let rejected = |peer| NodeEvent::LinkRejected { peer: NodeId(peer), why: LinkRejection::Cluster };
         for ms in 0..5000 {
-            log.record(Time(1) + Nanos::millis(ms), &refused(1), true);
-            log.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::NotAMember), true);
+            logger.record(Time(1) + Nanos::millis(ms), &rejected(1), true);
+            logger.record(Time(1) + Nanos::millis(ms), &NodeEvent::Ignored(Ignored::NotAMember), true);
         }
-        log.record(Time(1) + Nanos::secs(5), &refused(2), true);
-        let suppressed: Vec<u64> = log.limiters.values().map(LogLimiter::suppressed).collect();
+        logger.record(Time(1) + Nanos::secs(5), &rejected(2), true);
+        let suppressed: Vec<u64> = logger.limiters.values().map(LogLimiter::suppressed).collect();
         assert_eq!(suppressed, [1989, 0]);
     }
 
     #[test]
     fn events_are_counted_by_name() {
-        let mut log = NodeEventLogger::new(&Registry::default());
-        for note in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::NotAMember), NodeEvent::Ignored(Ignored::OldView)] {
-            log.record(Time(1), &note, true);
+        let mut logger = NodeEventLogger::new(&Registry::default());
+        for event in [NodeEvent::Whole, NodeEvent::Ignored(Ignored::NotAMember), NodeEvent::Ignored(Ignored::OldView)] {
+            logger.record(Time(1), &event, true);
         }
-        assert_eq!(log.summary(), "ignored=2 repair_complete=1");
+        assert_eq!(logger.summary(), "ignored=2 repair_complete=1");
     }
 }

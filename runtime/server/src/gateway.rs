@@ -1,8 +1,8 @@
-//! Where further protocols plug into the client ports.
+//! The interface through which further protocols plug into the client ports.
 //!
 //! The server speaks only the native protocol. It owns all sockets, with their TLS, limits and timeouts. A connection
-//! that begins with anything else belongs to the [`Gateway`] of its thread, which gets and returns bytes. A gateway
-//! reaches the node on [local](ConnectionId::is_local) connections of its own.
+//! that begins with anything else belongs to the [`Gateway`] of its thread, which receives the connection's bytes and
+//! returns the bytes to send. A gateway reaches the node on [local](ConnectionId::is_local) connections of its own.
 
 use crate::seam::NodeStatus;
 use bytes::Bytes;
@@ -35,37 +35,37 @@ pub struct Remote {
 /// The caller of a native connection after its login. An error means that the password could not be checked.
 pub type Login = (ConnectionId, Result<Caller, String>);
 
-/// What passes on a native connection.
+/// A message on a native connection, or a fault injected into it. See [`Gateway::intercept`].
 #[derive(Debug)]
 pub enum Traffic {
     Request(ClientRequest),
     Response(ClientResponse),
-    /// The connection must break.
+    /// The server must close the connection abruptly.
     Break,
 }
 
-/// Protocols other than the native one, for one thread. The server may name any connection, also a native or a closed
-/// one. The defaults suit a gateway that keeps no connection.
+/// Implements the protocols other than the native one, for one thread. The server may pass the id of any connection,
+/// including a native or a closed one. The default methods suit a gateway that keeps no connections.
 pub trait Gateway {
     fn connect(&mut self, id: ConnectionId, remote: Remote);
     fn set_scope(&mut self, _id: ConnectionId, _scope: Scope) {}
     fn receive(&mut self, _id: ConnectionId, _bytes: &[u8]) {}
-    /// The client sends no more, but may still wait for responses.
+    /// The client has closed its sending direction, but may still wait for responses.
     fn end_of_input(&mut self, _id: ConnectionId) {}
     fn disconnect(&mut self, id: ConnectionId);
 
     /// Checks the password of a native connection. [`Gateway::serve`] returns the result.
     fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials);
 
-    /// Whether all traffic of native connections goes to [`Gateway::intercept`]. The server asks once.
+    /// Whether all traffic of native connections goes to [`Gateway::intercept`]. The server calls this only once.
     fn intercepts(&self) -> bool {
         false
     }
-    /// Returns what may pass at once.
+    /// Returns the traffic to deliver at once, or `None` if the gateway holds it back.
     fn intercept(&mut self, _now: Time, _id: ConnectionId, traffic: Traffic) -> Option<Traffic> {
         Some(traffic)
     }
-    /// What was held back until the last [`Gateway::serve`].
+    /// The traffic that was held back, and that the last [`Gateway::serve`] has released.
     fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
         Vec::new()
     }
@@ -93,14 +93,14 @@ pub trait Gateway {
     }
     /// Advances all requests, and appends inputs for the node to `inputs`.
     fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<Login>;
-    /// Takes the place of `serve` until the node is open. With `lacks_data`, the member waits for a cluster to join.
+    /// Called instead of `serve` until the node is open. With `lacks_data`, the member is waiting to join a cluster.
     fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
     fn node_responded(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
     fn node_closed(&mut self, _now: Time, _local: ConnectionId) {}
-    /// Ends all requests, because the node has stopped.
+    /// Aborts all requests, because the node has stopped.
     fn stop(&mut self, _now: Time) {}
 
-    /// False until the client has read a response.
+    /// Whether the gateway accepts more input on a connection. False while it waits for the client to read a response.
     fn takes_input(&self, _id: ConnectionId) -> bool {
         true
     }
@@ -112,15 +112,17 @@ pub trait Gateway {
     fn is_busy(&self, _id: ConnectionId) -> bool {
         false
     }
-    /// Whether a request is in progress that may never end by itself.
+    /// Whether a request is in progress that may never finish by itself.
     fn has_call(&self, _id: ConnectionId) -> bool {
         false
     }
-    /// Whether any request has had a valid token or password. This lifts limits, and grants no rights.
+    /// Whether any request on the connection has had a valid token or password. This lifts the limits for
+    /// unauthenticated clients, but grants no permissions.
     fn has_had_user(&self, _id: ConnectionId) -> bool {
         false
     }
-    /// For lists of connections, and for fair reading. It grants no rights.
+    /// The caller of the connection's latest request. It is used only to list connections and to read from them fairly,
+    /// and grants no permissions.
     fn last_caller(&self, _id: ConnectionId) -> Option<&Caller> {
         None
     }
@@ -140,7 +142,7 @@ pub trait Gateway {
     fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
         BTreeMap::new()
     }
-    /// The bytes held for a connection that has shown no user.
+    /// The bytes held for an unauthenticated connection.
     fn memory_of_unauthenticated(&self, _id: ConnectionId) -> usize {
         0
     }
@@ -150,7 +152,7 @@ pub trait Gateway {
         None
     }
 
-    /// How many requests were refused because of overload.
+    /// How many requests were rejected because of overload.
     fn rejected_calls(&self) -> u64 {
         0
     }
@@ -158,7 +160,7 @@ pub trait Gateway {
     fn publish_metrics(&self) {}
 }
 
-/// Whoever knocks with another protocol most likely speaks HTTP.
+/// The response to a client that uses another protocol. Such a client most likely speaks HTTP.
 const REJECTION: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                        this member speaks only the native protocol of Ios; try `ios status`\n";
 
@@ -166,27 +168,27 @@ const REJECTION: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plai
 #[derive(Default)]
 pub(crate) struct NativeOnly {
     closed: Vec<(ConnectionId, String)>,
-    unanswered: BTreeSet<ConnectionId>,
+    awaiting_rejection: BTreeSet<ConnectionId>,
     logins: Vec<Login>,
 }
 
 impl Gateway for NativeOnly {
     fn connect(&mut self, id: ConnectionId, _: Remote) {
         self.closed.push((id, "it does not speak the native protocol".to_owned()));
-        self.unanswered.insert(id);
+        self.awaiting_rejection.insert(id);
     }
 
     fn disconnect(&mut self, id: ConnectionId) {
-        self.unanswered.remove(&id);
+        self.awaiting_rejection.remove(&id);
     }
 
-    /// No password is right. The service decides what such a caller may do.
+    /// Rejects every password. The service decides what a caller with rejected credentials may do.
     fn log_in(&mut self, id: ConnectionId, remote: Remote, _: Credentials) {
         self.logins.push((id, Ok(remote.caller.rejected())));
     }
 
     fn take_output(&mut self, id: ConnectionId) -> Bytes {
-        if self.unanswered.remove(&id) { REJECTION.into() } else { Bytes::new() }
+        if self.awaiting_rejection.remove(&id) { REJECTION.into() } else { Bytes::new() }
     }
 
     fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {

@@ -27,7 +27,7 @@ pub fn readiness(report: &Report) -> [Check; 6] {
     let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == ReportedRole::Recovering;
-    let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
+    let check = |name, passes: bool, reason: String| Check { name, failure: (!passes).then_some(reason) };
     let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));
     let storage_conditions = [
         conditions::DATA_DIRECTORY_GONE,
@@ -36,7 +36,7 @@ pub fn readiness(report: &Report) -> [Check; 6] {
         conditions::DISK_PERMISSION_DENIED,
         conditions::DISK_STALLED,
         conditions::OUT_OF_RESOURCES,
-        // A rolling restart must not go on to shrink the next member.
+        // A member that is too small is not ready, so that a rolling restart does not go on to shrink the next member.
         conditions::TOO_SMALL,
     ];
     [

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Samples disk space and memory on a background thread. The latest sample is at most a few seconds old.
 pub(crate) struct UsageSampler {
     latest: Arc<Mutex<Usage>>,
-    /// Dropping this sender ends the thread.
+    /// Dropping this sender stops the thread.
     _stop: Sender<()>,
 }
 
@@ -103,8 +103,8 @@ pub(crate) struct HostInfo {
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
 /// count. Changes of leader, whatever their cause, are counted separately.
 pub(crate) struct ElectionCounter {
-    /// Set when this member starts a pre-vote, or answers a pre-vote while it too believes that the leader has failed.
-    /// Cleared when the member leads or acknowledges a heartbeat.
+    /// Set when this member starts a pre-vote, or replies to a pre-vote while it too believes that the leader has
+    /// failed. Cleared when the member leads or acknowledges a heartbeat.
     leader_timed_out: bool,
     /// The times of the most recent elections.
     times: VecDeque<Time>,
@@ -159,7 +159,7 @@ impl HostInfo {
     /// The current facts, for a report.
     pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
         let Usage { disk, memory, .. } = self.usage_sampler.latest();
-        let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::ELECTIONS_PERIOD);
+        let recent = self.elections.times.iter().filter(|time| now.since(**time) < Host::ELECTIONS_PERIOD);
         Host {
             version: crate::VERSION.to_owned() + if self.is_for_tests { crate::VERSION_FOR_TESTS } else { "" },
             uptime: now.since(self.started_at),
@@ -215,10 +215,10 @@ pub(crate) fn check_loopback(
 
 /// Used and total bytes of the file system that holds the data directory.
 fn disk_usage(data: &Path) -> Utilization {
-    let Ok(system) = rustix::fs::statvfs(data) else { return Utilization::default() };
+    let Ok(stats) = rustix::fs::statvfs(data) else { return Utilization::default() };
     // Space reserved for root counts as used.
-    let used = system.f_blocks.saturating_sub(system.f_bavail);
-    Utilization { used: used.saturating_mul(system.f_frsize), limit: system.f_blocks.saturating_mul(system.f_frsize) }
+    let used = stats.f_blocks.saturating_sub(stats.f_bavail);
+    Utilization { used: used.saturating_mul(stats.f_frsize), limit: stats.f_blocks.saturating_mul(stats.f_frsize) }
 }
 
 /// Declares the standard metrics of a process, which are read at each scrape.
@@ -240,7 +240,7 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
-/// The resident memory of this process that the system cannot reclaim. Zero if the system does not tell.
+/// The resident memory of this process that the system cannot reclaim. Zero if the system does not report it.
 pub(crate) fn anonymous_bytes() -> u64 {
     process_bytes("RssAnon:")
 }
@@ -330,11 +330,11 @@ mod tests {
             loopback_address: Arc::default(),
         };
         let late = Time::ZERO + Host::ELECTIONS_PERIOD;
-        [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
-        let mut host = host_info.report(late + Nanos::nanos(5), &SyncTimes::default(), Storage::Writable);
+        [Time(5), late, late].into_iter().for_each(|time| host_info.elections.record(time));
+        let mut host = host_info.report(late + Nanos(5), &SyncTimes::default(), Storage::Writable);
         while host.memory.limit == 0 {
             thread::yield_now();
-            host = host_info.report(late + Nanos::nanos(5), &SyncTimes::default(), Storage::Writable);
+            host = host_info.report(late + Nanos(5), &SyncTimes::default(), Storage::Writable);
         }
         assert_eq!((host.recent_elections, host.uptime), (2, Host::ELECTIONS_PERIOD));
         assert!(host.durable);

@@ -1,4 +1,5 @@
-//! Tells other threads who leads. Only the latest value is kept, so a slow reader costs the member nothing.
+//! Publishes the current leader to other threads. Only the latest value is kept, so a slow reader costs the member
+//! nothing.
 
 use iosdb_core::NodeId;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -22,10 +23,12 @@ impl Shared {
     }
 }
 
-/// Yields the leader that a member knows, or `None` while it knows none, and then blocks until that changes. A slow
-/// reader skips to the latest change. Ends when the member has stopped.
+/// An iterator over the leader that a member knows, which is `None` while it knows none. It first yields the current
+/// value, and then blocks until that changes. A slow reader skips to the latest change. The iteration ends when the
+/// member has stopped.
 ///
-/// This is no lock: a leader that is cut off learns late that it has a successor.
+/// Do not use this for mutual exclusion: a leader that is cut off from the cluster learns only later that it has a
+/// successor.
 #[derive(Clone, Debug)]
 pub struct Leaders {
     shared: Arc<Shared>,
@@ -43,7 +46,7 @@ impl Iterator for Leaders {
     }
 }
 
-/// The event loop's side. It takes the lock only for a change.
+/// The event loop's side of [`Leaders`]. It takes the lock only when the leader changes.
 #[derive(Default)]
 pub(crate) struct LeaderPublisher {
     shared: Arc<Shared>,
@@ -60,7 +63,7 @@ impl LeaderPublisher {
         if std::mem::replace(&mut self.leader, leader) != leader {
             let mut latest = self.shared.latest();
             latest.leader = leader;
-            latest.changes = latest.changes + 1;
+            latest.changes += 1;
             self.shared.changed.notify_all();
         }
     }

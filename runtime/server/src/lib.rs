@@ -74,5 +74,5 @@ pub use usage::{Summary, Vocabulary};
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// A member that may fail calls on purpose reports its version with this ending.
+/// The suffix of the version that a member reports if it may inject faults into calls.
 const VERSION_FOR_TESTS: &str = "+faults";

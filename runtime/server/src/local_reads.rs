@@ -19,8 +19,8 @@ pub struct LocalReads {
 }
 
 impl LocalReads {
-    /// Calls `read` with the service, or with `None` if the member has no state to show or too many reads wait. If the
-    /// member stops first, `read` is dropped.
+    /// Calls `read` with the service, or with `None` if the member cannot serve stale reads or too many reads are
+    /// waiting. If the member stops first, `read` is dropped.
     pub fn submit(&self, read: impl FnOnce(Option<&dyn Service>) + Send + 'static) {
         if let Err(TrySendError::Full(read)) = self.queue.try_send(Box::new(read)) {
             read(None);
@@ -30,7 +30,7 @@ impl LocalReads {
     }
 }
 
-/// The event loop's side.
+/// The event loop's side of [`LocalReads`].
 pub(crate) struct QueuedReads(Receiver<Read>);
 
 impl QueuedReads {

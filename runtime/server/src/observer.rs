@@ -13,11 +13,12 @@ use std::{
 
 const QUEUED_MAX: usize = 64;
 
-/// The event loop's side: each item waits for the diagnostics.
+/// The event loop's side of [`Observer`]. Each item is the channel of a caller that waits for the diagnostics.
 pub(crate) type Observations = Receiver<SyncSender<Diagnostics>>;
 
-/// Each call waits for the next iteration of the event loop. It returns `None` if that takes longer than the timeout,
-/// if too many calls wait, or if the member has stopped.
+/// A handle through which any thread reads the report or the metrics of a member. Each call waits for the next
+/// iteration of the event loop. It returns `None` if that takes longer than the timeout, if too many calls are waiting,
+/// or if the member has stopped.
 #[derive(Clone, Debug)]
 pub struct Observer {
     queue: SyncSender<SyncSender<Diagnostics>>,
@@ -31,7 +32,7 @@ impl Observer {
         (Self { queue, waker, registry }, observations)
     }
 
-    /// The input of the checks in [`health`](crate::health).
+    /// The member's report, which is the input of the checks in [`health`](crate::health).
     pub fn report(&self, timeout: Duration) -> Option<Report> {
         Some(self.diagnostics(timeout)?.report)
     }
@@ -42,9 +43,9 @@ impl Observer {
     }
 
     fn diagnostics(&self, timeout: Duration) -> Option<Diagnostics> {
-        let (sender, answer) = sync_channel(1);
+        let (sender, receiver) = sync_channel(1);
         self.queue.try_send(sender).ok()?;
         self.waker.wake().ok()?;
-        answer.recv_timeout(timeout).ok()
+        receiver.recv_timeout(timeout).ok()
     }
 }

@@ -1,6 +1,6 @@
 //! Serves clients while a member starts. Reading the member's state may take seconds, and resolving the member's host
 //! name may take minutes. During that time, health checks must see that the process is alive but not ready. All other
-//! requests are refused.
+//! requests are rejected.
 
 use crate::{clients::Clients, gateway::Scope};
 use iosdb_net::{
@@ -30,7 +30,7 @@ impl Opening<'_> {
     }
 
     fn send(&self, message: Option<(Listener, Scope)>) {
-        // The receiver is gone only after an error, which `serve_meanwhile` returns.
+        // The receiver is gone only after an error, which `serve_clients_during` returns.
         let _ = self.listeners.send(message);
         if let Err(error) = self.waker.wake() {
             tracing::error!(%error, "the thread that serves clients cannot be woken");
@@ -46,7 +46,7 @@ impl Drop for Opening<'_> {
 
 /// Runs `work` on a separate thread, and serves `clients` meanwhile. The listeners and connections stay registered
 /// with `poll`, so that the member's main event loop can take them over.
-pub(crate) fn serve_meanwhile<T: Send>(
+pub(crate) fn serve_clients_during<T: Send>(
     clients: &mut Clients,
     poll: &mut Poll,
     waker: &Waker,
@@ -81,6 +81,6 @@ fn serve(
         clients.receive(now, poll.registry(), &mut inputs);
         clients.serve_without_node(now);
         clients.flush(now, &mut inputs);
-        clients.poll(poll, &mut events, clients.deadline().map(|at| until(clock.now(), at)))?;
+        clients.poll(poll, &mut events, clients.deadline().map(|deadline| until(clock.now(), deadline)))?;
     }
 }

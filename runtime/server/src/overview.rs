@@ -1,8 +1,8 @@
 //! The reports and loads of all members, for the overview of the console.
 //!
-//! Each member [surveys](crate::cluster_query) the others all the time, so that the console's charts also cover the minutes
-//! before somebody opens the console. The reports of one survey are from the same moment, which makes their log indexes
-//! comparable.
+//! Each member [queries](crate::cluster_query) the others periodically, so that the console's charts also cover the
+//! minutes before somebody opens the console. The reports of one query are from the same point in time, which makes
+//! their log indexes comparable.
 
 use crate::cluster_query::{Part, Parts, Silence};
 use iosdb_core::{Histogram, Latencies, Nanos, NodeId, Time, message::Report};
@@ -16,18 +16,18 @@ const INTERVAL: Nanos = Nanos::secs(2);
 /// The timeline covers five minutes.
 const TIMELINE_POINTS: usize = 150;
 
-/// Returns findings as `ios doctor --json` prints them. The function runs on an event loop and must not block.
+/// Returns diagnostics as `ios doctor --json` prints them. The function runs on an event loop and must not block.
 pub type Doctor = fn(&Overview) -> Vec<serde_json::Value>;
 
-/// The result of one survey.
+/// The result of one cluster-wide query.
 #[derive(Debug)]
 pub struct Overview {
-    /// The report of this member, which ran the survey. It is taken when the survey ends.
+    /// The report of this member, which ran the query. It is taken when the query finishes.
     pub own: Report,
     pub duration: Nanos,
-    /// Each member's answer, or the reason why there is none. This member is included.
+    /// Each member's reply, or the reason why there is none. This member is included.
     pub members: BTreeMap<NodeId, Result<OverviewReply, Silence>>,
-    /// The loads in this survey and in earlier ones, oldest first.
+    /// The loads in this query and in earlier ones, oldest first.
     pub timeline: VecDeque<Arc<Loads>>,
     pub doctor: Doctor,
     /// The rendered overview. It is cached, so that all callers share one rendering.
@@ -40,14 +40,14 @@ pub struct OverviewReply {
     pub report: Report,
 }
 
-/// One point of the timeline: the load of each member that answered a survey.
+/// One point of the timeline: the load of each member that replied to a query.
 #[derive(Debug)]
 pub struct Loads {
     pub unix_ns: u64,
     pub by_member: Vec<(NodeId, Load)>,
 }
 
-/// The load on one member. The member measures it itself, over the time between the starts of its last two surveys.
+/// The load on one member. The member measures it itself, over the time between the starts of its last two queries.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub struct Load {
     pub writes: Rate,
@@ -70,12 +70,12 @@ impl Rate {
     }
 }
 
-/// Schedules the surveys of this member, and builds an [`Overview`] from the answers to each.
+/// Schedules the overview queries of this member, and builds an [`Overview`] from the replies to each.
 pub(crate) struct Collector {
     doctor: Doctor,
-    /// The start of the last survey, and the node's latencies at that time.
+    /// The start of the last query, and the node's latencies at that time.
     started: (Time, Latencies),
-    /// When [`Collector::start`] is due. `None` during a survey.
+    /// When [`Collector::start`] is due. `None` while a query is running.
     pub(crate) deadline: Option<Time>,
     load: Load,
     pub(crate) latest: Option<Arc<Overview>>,
@@ -88,24 +88,24 @@ impl Collector {
     }
 
     pub(crate) fn is_due(&self, now: Time) -> bool {
-        self.deadline.is_some_and(|at| at <= now)
+        self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Measures the load of this member at the start of a survey.
+    /// Measures the load of this member at the start of a query.
     pub(crate) fn start(&mut self, now: Time, latencies: &Latencies, resident_bytes: u64) {
-        let (at, earlier) = std::mem::replace(&mut self.started, (now, latencies.clone()));
+        let (previous_start, earlier) = std::mem::replace(&mut self.started, (now, latencies.clone()));
         self.deadline = None;
         self.load = Load {
-            writes: Rate::between(&earlier.writes, &latencies.writes, now.since(at)),
-            reads: Rate::between(&earlier.reads, &latencies.reads, now.since(at)),
+            writes: Rate::between(&earlier.writes, &latencies.writes, now.since(previous_start)),
+            reads: Rate::between(&earlier.reads, &latencies.reads, now.since(previous_start)),
             resident_bytes,
         };
     }
 
-    /// This member's part of a survey: its encoded [`OverviewReply`].
+    /// This member's part of the result of a query: its encoded [`OverviewReply`].
     pub(crate) fn part(&self, mut report: Report) -> Vec<u8> {
-        // `member_startup_options` holds the start-up settings of this member and its peers. Send only its own: the asking member
-        // already knows those of the peers, and they would make up most of the report.
+        // `member_startup_options` holds the startup options of this member and its peers. Send only its own: the
+        // querying member already knows those of the peers, and they would make up most of the report.
         report.member_startup_options.retain(|node, _| *node == report.status.node);
         postcard::to_allocvec(&OverviewReply { report, load: self.load })
             .expect("serializing into a vector cannot fail")
@@ -114,10 +114,10 @@ impl Collector {
     pub(crate) fn finish(&mut self, now: Time, own: Report, parts: Parts) {
         let decode = |part: Part| postcard::from_bytes::<OverviewReply>(&part?).map_err(|_| Silence::OtherVersion);
         let mut members: BTreeMap<_, _> = parts.into_iter().map(|(node, part)| (node, decode(part))).collect();
-        // A survey asks only the members of the configuration. If this member is a learner, it is not among them, so
-        // its own answer is added here.
+        // A query goes only to the members of the configuration. If this member is a learner, it is not among them, so
+        // its own reply is added here.
         members.entry(own.status.node).or_insert_with(|| Ok(OverviewReply { report: own.clone(), load: self.load }));
-        let loads = members.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?.load)));
+        let loads = members.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.load)));
         let mut timeline = self.latest.as_ref().map(|latest| latest.timeline.clone()).unwrap_or_default();
         if timeline.len() == TIMELINE_POINTS {
             timeline.pop_front();

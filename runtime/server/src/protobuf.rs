@@ -1,7 +1,7 @@
-//! The messages of `usage.proto` that members exchange in surveys, and keep in their file of events.
+//! The messages of `usage.proto` that members exchange in cluster-wide queries, and keep in their event file.
 //!
-//! The gateway has the same messages as generated code. The server declares them by a small macro, so that a program
-//! without the gateway does not compile the derive macro of `prost`. A test compares the two.
+//! The gateway has the same messages as generated code. The server declares them with a small macro, so that a binary
+//! without the gateway does not have to compile the derive macro of `prost`. A test compares the two.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::{
@@ -112,11 +112,13 @@ mod tests {
     use iosdb_gateway::messages::iospb;
     use std::fmt::Debug;
 
-    /// Fills each field of the generated message with a value of its own. Ours must read the same, and write it back.
+    /// Fills each field of the generated message with a distinct value. The message of this file must decode to the
+    /// same values, and encode to the same bytes.
     fn assert_same<Generated: Message + Default + Debug, Ours: Message + Default + Debug>() {
         let mut generated = Generated::default();
         for tag in 1..16 {
-            // A number, and what is valid as text, as bytes and as a message.
+            // Try two encodings: a number, and a length-delimited value that is valid as a string, as bytes and as a
+            // message.
             let fields = [vec![tag << 3, tag], vec![tag << 3 | 2, 2, 15 << 3, tag]];
             let field = fields.iter().find(|field| Generated::decode(&field[..]).is_ok()).unwrap();
             generated.merge(&field[..]).unwrap();

@@ -17,7 +17,7 @@ use iosdb_core::{
 };
 use std::sync::Arc;
 
-/// What is cheap enough to tell the client side in every iteration.
+/// The part of a member's status that is cheap enough to pass to the client side in every loop iteration.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     pub status: Status,
@@ -32,11 +32,11 @@ pub struct MemberStatus {
     pub unix_ns: u64,
 }
 
-/// The state of the node at one moment.
+/// The state of the node at one point in time.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     pub member: MemberStatus,
-    /// Present if the client side has asked for them.
+    /// Present if the client side has requested them.
     pub diagnostics: Option<Box<Diagnostics>>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) enum Detail {
 pub struct Diagnostics {
     pub report: Report,
     pub(crate) latencies: Latencies,
-    /// Counts of refusals since the member started.
+    /// Counts of rejections since the member started.
     pub(crate) rejections: Rejections,
     pub overview: Option<Arc<Overview>>,
     pub(crate) activity: Activity,
@@ -64,7 +64,7 @@ pub struct Diagnostics {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WatchCounts {
     pub(crate) open: u64,
-    /// Those that have not been sent all events of the current revision.
+    /// The number of watches that have not been sent all events of the current revision.
     pub(crate) behind: u64,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct ClientUsage {
     pub(crate) connections: Utilization,
     /// Bytes of incomplete requests and unsent responses.
     pub(crate) memory: Utilization,
-    /// Counts of refusals caused by the limits of the client side, since the member started.
+    /// Counts of rejections caused by the limits of the client side, since the member started.
     pub(crate) rejections: Rejections,
     pub(crate) certificate: Option<Certificate>,
 }

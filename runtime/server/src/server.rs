@@ -53,7 +53,8 @@ use std::{
 
 /// What a service adds to the server.
 pub trait Extension: fmt::Debug + Send + Sync {
-    /// Declares the metrics of the gateways. This is called again if the member answers health checks before its start.
+    /// Declares the metrics of the gateways, and returns the function that builds them. This is called more than once
+    /// if the member serves health checks before it starts.
     fn gateways(&self, config: &ServerConfig, metrics: &Registry) -> NewGateway;
 
     fn vocabulary(&self) -> Vocabulary;
@@ -65,9 +66,9 @@ pub type NewGateway = Arc<dyn Fn(ClientThread) -> Box<dyn Gateway> + Send + Sync
 /// A thread that serves clients.
 #[derive(Debug)]
 pub struct ClientThread {
-    /// The node's thread has the number 0.
+    /// The number of the thread. The node's thread has the number 0.
     pub number: usize,
-    /// This thread's share.
+    /// This thread's share of the limits.
     pub limits: ClientLimits,
     pub seed: u64,
     pub waker: Arc<Waker>,
@@ -87,17 +88,17 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// Where to listen for peers. If empty, at this member's address in `peers`.
     pub listen_peers: Vec<Port>,
-    /// The addresses of proxies, by the peer address that each stands for.
+    /// Maps a peer address to the address of a proxy that is dialed instead.
     pub detours: BTreeMap<SocketAddr, SocketAddr>,
     /// TLS between members. If present, its field [`TlsSettings::peers`] must be set.
     pub peer_tls: Option<TlsSettings>,
-    /// A certificate for one of these hosts passes as that of any member.
+    /// A certificate for one of these hosts is accepted for any member id.
     pub admit_hosts: Vec<String>,
     /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
     pub insecure: bool,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
-    /// Without one, the member speaks only the native protocol.
+    /// Adds further protocols. Without an extension, the member speaks only the native protocol.
     pub extension: Option<Arc<dyn Extension>>,
     /// The data directory, which must be formatted.
     pub data: PathBuf,
@@ -143,7 +144,7 @@ pub struct ClientPorts {
     pub etcd: Vec<Port>,
     /// Serves only health checks and metrics, which needs an [`Extension`].
     pub metrics: Vec<Port>,
-    /// TLS at all these ports, as far as their [`Port::scheme`] asks for it.
+    /// The TLS settings for those of these ports whose [`Port::scheme`] uses TLS.
     pub tls: Option<TlsSettings>,
     /// If set, native clients on this machine act as `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
@@ -220,14 +221,14 @@ impl Server {
         Self::start_with_doctor(config, service, |_| Vec::new())
     }
 
-    /// Like [`Server::start`], but the console's overview also shows the findings of `doctor`.
+    /// Like [`Server::start`], but the console's overview also shows the diagnostics of `doctor`.
     pub fn start_with_doctor<S: Service + Send + 'static>(
         config: ServerConfig,
         service: S,
         doctor: Doctor,
     ) -> Result<Self, ServerError> {
-        let (opened, result) = mpsc::channel();
-        let (serves, first_service) = mpsc::channel();
+        let (result_sender, result_receiver) = mpsc::channel();
+        let (first_service_sender, first_service) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
@@ -238,15 +239,15 @@ impl Server {
                     event_loop.local_reads = Some(queued);
                     event_loop.observations = Some(observations);
                     let leaders = event_loop.leaders.subscribe();
-                    let _ = opened.send(Ok((Stopper { stop, waker }, leaders, local_reads, observer)));
+                    let _ = result_sender.send(Ok((Stopper { stop, waker }, leaders, local_reads, observer)));
                     (event_loop, directory)
                 }
                 Err(error) => {
-                    let _ = opened.send(Err(error));
+                    let _ = result_sender.send(Err(error));
                     return End::Stopped;
                 }
             };
-            event_loop.first_service = Some(FirstService::new(serves, is_serving));
+            event_loop.first_service = Some(FirstService::new(first_service_sender, is_serving));
             let end = event_loop.run();
 
             event_loop.event_log.record_stop(match &end {
@@ -265,7 +266,7 @@ impl Server {
             end
         });
         let thread = thread.map_err(system_error("start a node's thread"))?;
-        match result.recv() {
+        match result_receiver.recv() {
             Ok(Ok((stopper, leaders, local_reads, observer))) => {
                 Ok(Self { thread, stopper, leaders, local_reads, observer, first_service })
             }
@@ -326,7 +327,7 @@ fn open<S: Service + Send>(
     host_info::declare_process_metrics(&metrics);
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
     let mut clients = new_clients(0, waker.clone());
-    clients.report_on(certificates_in_use(config, &certificates), &metrics);
+    clients.report_certificates(certificates_in_use(config, &certificates), &metrics);
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
         is_durable: config.persistence != Persistence::None,
@@ -339,7 +340,7 @@ fn open<S: Service + Send>(
         elections: ElectionCounter::new(&metrics),
         loopback_address: Arc::default(),
     };
-    let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
+    let opened = opening::serve_clients_during(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(config, &certificates, opening)?;
         let (peers, etcd) = bind_peer_and_etcd(config)?;
         let node = open_node(config, service, seed, clock.now(), &mut directory)?;
@@ -380,36 +381,42 @@ fn open<S: Service + Send>(
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker, metrics))
 }
 
-/// Completes `config` from the stored metadata, and returns the metadata of this start.
+/// Completes `config` from the stored metadata, and returns the metadata for this run of the member.
 fn merge_metadata(config: &mut ServerConfig, directory: &mut Directory) -> Metadata {
     let mut metadata = directory.metadata();
-    let me = config.node;
+    let own_id = config.node;
     let is_joining = identity_in(directory).is_ok_and(|identity| identity.awaits_vote());
-    for (id, Addresses { peer, client, .. }) in metadata.addresses.iter().filter(|(id, _)| **id != me) {
-        // The file of a joiner may be outdated. Another peer address alone does not show that: it may be a proxy.
-        let has_moved =
-            is_joining && client.is_some() && config.options.addresses.get(id).is_some_and(|it| it.client != *client);
+    for (id, Addresses { peer, client, .. }) in metadata.addresses.iter().filter(|(id, _)| **id != own_id) {
+        // The configuration file of a joining member may be outdated. A different peer address alone does not show
+        // that, because it may belong to a proxy, so the client address is compared instead.
+        let has_moved = is_joining
+            && client.is_some()
+            && config.options.addresses.get(id).is_some_and(|configured| configured.client != *client);
         if let Some(peer) = peer.clone().filter(|_| has_moved || !config.peers.contains_key(id)) {
-            config.peers.retain(|other, address| *other == me || *address != peer);
+            config.peers.retain(|other, address| *other == own_id || *address != peer);
             config.peers.insert(*id, peer);
         }
     }
-    metadata.complete_addresses(me, &mut config.options.addresses);
+    metadata.complete_addresses(own_id, &mut config.options.addresses);
     config.options.is_successor = !metadata.ancestry.ancestors.is_empty();
-    metadata.addresses.extend(config.options.addresses.get(&me).map(|own| (me, own.clone())));
+    metadata.addresses.extend(config.options.addresses.get(&own_id).map(|own| (own_id, own.clone())));
     metadata.genesis = directory.genesis(&config.configuration).encode();
     metadata.peer_tls = settled_peer_tls(config).filter(|tls| tls.mode >= TlsMode::Prefer).and_then(dialing_files);
     metadata
 }
 
-/// The settings for peers, unless the member has them only to dial those that have moved to TLS before it.
+/// The TLS settings for peers, or `None` if the member has them only to dial peers that have migrated to TLS before it.
 fn settled_peer_tls(config: &ServerConfig) -> Option<&TlsSettings> {
     config.peer_tls.as_ref().filter(|tls| tls.peers.as_ref().is_none_or(|rules| rules.plaintext != Plaintext::Anywhere))
 }
 
-/// Certificates that wait for a move to TLS must not make a member unhealthy.
-fn certificates_in_use(config: &ServerConfig, all: &PortCertificates) -> PortCertificates {
-    PortCertificates { peers: all.peers.clone().filter(|_| settled_peer_tls(config).is_some()), ..all.clone() }
+/// The certificates whose status is reported. Peer certificates that are only prepared for a migration to TLS are
+/// omitted, so that they do not make the member unhealthy.
+fn certificates_in_use(config: &ServerConfig, certificates: &PortCertificates) -> PortCertificates {
+    PortCertificates {
+        peers: certificates.peers.clone().filter(|_| settled_peer_tls(config).is_some()),
+        ..certificates.clone()
+    }
 }
 
 /// The value of [`Metadata::peer_tls`].
@@ -482,7 +489,7 @@ fn client_side_builder(
     let root_on_loopback = config.clients.root_on_loopback;
     let new_gateway = config.extension.as_ref().map(|extension| extension.gateways(config, metrics));
     move |number, waker| {
-        let limits = if number == 0 { limits } else { limits.of_worker() };
+        let limits = if number == 0 { limits } else { limits.per_worker() };
         let gateway = match &new_gateway {
             Some(new) => new(ClientThread { number, limits, seed: seed ^ (number as u64) << 32, waker }),
             None => Box::new(NativeOnly::default()),
@@ -491,7 +498,7 @@ fn client_side_builder(
     }
 }
 
-/// Starts the listeners that must answer health checks while the node opens. The address [`ClientPorts::client`] is
+/// Starts the listeners that must respond to health checks while the node opens. The address [`ClientPorts::client`] is
 /// bound last, because binding it may have to wait until its host name resolves.
 fn listen_while_opening(
     config: &ServerConfig,
@@ -587,7 +594,7 @@ pub(crate) fn serve_probes_during<T: Send>(
     clients.lacks_data = lacks_data;
     let certificates = watch_certificates(config)?;
     let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
-    opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?
+    opening::serve_clients_during(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?
 }
 
 /// Opens the node with the state in the data directory.
@@ -617,29 +624,32 @@ fn open_node<S: Service>(
     Ok(node)
 }
 
-/// The file may have the first settings of the cluster, or the current ones. Any others were probably meant to apply.
+/// Warns about settings in the configuration file that are not in force. The file may have the initial settings of the
+/// cluster, or the current ones. Any other values were probably meant to take effect.
 fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Configuration, node: &Node<S>) {
     let file = config.configuration.spec();
-    let known = [genesis.spec(), node.configuration().spec()];
+    let known_specs = [genesis.spec(), node.configuration().spec()];
     let has_settings = |other: &ConfigurationSpec| {
         *other == ConfigurationSpec { members: other.members.clone(), roles: other.roles.clone(), ..file.clone() }
     };
-    if !known.into_iter().any(has_settings) {
+    if !known_specs.into_iter().any(has_settings) {
         tracing::warn!(
             "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and \
              change them with `ios cluster set`"
         );
     }
-    // A member that has joined later is not among the first ones.
+    // A member that joined later is not in the genesis configuration, so compare only with the configurations that
+    // contain the member.
     let has_role = |id: &NodeId| {
-        let mut roles = known.into_iter().filter(|it| it.members.contains(id)).map(|it| it.role(*id)).peekable();
+        let mut roles =
+            known_specs.into_iter().filter(|spec| spec.members.contains(id)).map(|spec| spec.role(*id)).peekable();
         roles.peek().is_none() || roles.any(|role| role == file.role(*id))
     };
     // The flags of etcd, and files without any role, say nothing about roles.
     let has_other_roles = !file.roles.is_empty() && !file.members.iter().all(has_role);
     let zone = config.options.addresses.get(&config.node).map(|own| &own.zone).filter(|zone| !zone.is_empty());
     let has_other_zone =
-        zone.zip(node.membership().voters.get(&config.node)).is_some_and(|(a, b)| *a != b.addresses.zone);
+        zone.zip(node.membership().voters.get(&config.node)).is_some_and(|(zone, voter)| *zone != voter.addresses.zone);
     if has_other_zone || has_other_roles {
         tracing::warn!(
             "a role or a zone in [[member]] is not in force: the cluster has recorded another. See `ios member ls`, \
@@ -650,7 +660,8 @@ fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Confi
 
 /// Returns a warning if this machine's clock is unsuitable for deriving the first revision of a restored cluster.
 pub fn clock_warning(origin: Origin) -> Option<String> {
-    let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
+    let Origin::Waiting { highest } = origin else { return None };
+    let now = unix_ns();
     clock_number(highest, now).is_none().then(|| {
         format!(
             "the clock of this machine shows {:.0}, which is wrong, or behind the revisions of the backup. New \

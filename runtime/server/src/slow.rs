@@ -21,7 +21,8 @@ use tracing::{Level, field::display};
 /// The log target `steps` shows steps of at least this CPU time at the level `debug`, and the others at `trace`.
 const LONG_STEP: Nanos = Nanos::millis(5);
 
-/// Runs one iteration of the event loop. Reading the CPU time is a system call, so it happens only for the log.
+/// Runs one iteration of the event loop, and logs its CPU time. Reading the CPU time is a system call, so it is done
+/// only if the log target `steps` is enabled.
 pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
     let start = tracing::enabled!(target: "steps", Level::DEBUG).then(thread_cpu_time);
     let result = step();
@@ -39,7 +40,8 @@ pub(crate) struct SlowLog {
     threshold: Nanos,
     pub(crate) vocabulary: Vocabulary,
     step_limiter: LogLimiter,
-    /// One for each longest phase. With a shared limit, the most frequent cause would hide the others.
+    /// One limiter for each phase that can be the longest. With a shared limit, the most frequent cause would hide the
+    /// others.
     request_limiters: BTreeMap<&'static str, LogLimiter>,
 }
 
@@ -93,8 +95,8 @@ impl SlowLog {
 
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
     /// as their `apply` phase.
-    pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &NodeEvent) {
-        if let NodeEvent::Slow { index, requests, ref first, queue, sync, consensus } = *note {
+    pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, event: &NodeEvent) {
+        if let NodeEvent::Slow { index, requests, ref first, queue, sync, consensus } = *event {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.request_limiters.entry(phases.longest_phase()).or_default().record(now) {
                 phases.log(requests, &Sample::of_payload(&first.0, &first.1, &self.vocabulary), index, suppressed);
@@ -103,15 +105,15 @@ impl SlowLog {
     }
 
     /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
-    /// arrived meanwhile had to wait. Of the requests answered in this step, `heaviest` is the most likely cause of
-    /// the delay.
+    /// arrived meanwhile had to wait. Of the requests that got a response in this step, `heaviest` is the most likely
+    /// cause of the delay.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time, heaviest: Option<&Sample>) {
         let apply = now.since(started_at);
         if apply >= self.threshold
             && self.threshold > Nanos::ZERO
             && let Some(suppressed) = self.step_limiter.record(now)
         {
-            let (caller, operation) = heaviest.map(|it| (display(&it.caller), it.operation)).unzip();
+            let (caller, operation) = heaviest.map(|sample| (display(&sample.caller), sample.operation)).unzip();
             let key = heaviest.and_then(Sample::escaped_key);
             let took_us = micros(apply);
             tracing::warn!(phase = "apply", took_us, caller, operation, key, suppressed, "slow requests");
@@ -147,7 +149,8 @@ mod tests {
         let now = Time::ZERO + Nanos::secs(1);
         log.log_step(Time::ZERO, now, None);
         for (queue, sync) in [(slow, Nanos::ZERO), (slow, Nanos::ZERO), (Nanos::ZERO, slow)] {
-            let (index, first) = Default::default();
+            let index = Index::default();
+            let first = Default::default();
             log.log_requests(
                 now,
                 now,

@@ -139,8 +139,8 @@ fn an_iteration_does_not_return_before_its_deadline() {
     let until = driver.now() + Nanos::micros(300);
     driver.run_iteration(Some(until)).unwrap();
     assert!(driver.now() >= until, "the turn must not end early");
-    // The test does not check how late the turn ends, because a busy machine may delay it. The next turn has a deadline
-    // in the past, and must return too.
+    // The test does not check how late the iteration ends, because a busy machine may delay it. The next iteration has
+    // a deadline in the past, and must return too.
     driver.run_iteration(Some(until)).unwrap();
 }
 

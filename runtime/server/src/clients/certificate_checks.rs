@@ -13,7 +13,7 @@ const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
 
 #[derive(Default)]
 pub(super) struct CertificateChecks {
-    /// `None` while there is no connection with TLS.
+    /// When to scan the connection table next. `None` while there is no connection with TLS.
     next_scan: Option<Time>,
     /// Connections that the last scan marked for a recheck. Some may be closed already.
     to_recheck: Vec<ConnectionId>,
@@ -32,7 +32,7 @@ impl CertificateChecks {
 
 impl Clients {
     pub(super) fn check_certificates(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        if self.certificate_checks.deadline().is_none_or(|at| at > now) {
+        if self.certificate_checks.deadline().is_none_or(|deadline| deadline > now) {
             return;
         }
         let checks = &mut self.certificate_checks;
@@ -42,17 +42,19 @@ impl Clients {
             for (id, connection) in self.table.iter_mut() {
                 let Some(tls) = connection.pipe.tls() else { continue };
                 checks.start(now);
-                checks.to_recheck.extend(tls.needs_check(unix_seconds).then_some(id));
+                if tls.needs_check(unix_seconds) {
+                    checks.to_recheck.push(id);
+                }
             }
         }
         let mut cpu_budget = CpuBudget::new(CPU_TIME_PER_ITERATION);
         while let Some(id) = self.certificate_checks.to_recheck.pop_if(|_| cpu_budget.begin_step()) {
             let Some(connection) = self.table.get_mut(id) else { continue };
-            let Some(Err(why)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
+            let Some(Err(reason)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
             if let Some(suppressed) = self.handshake_log.record(now) {
-                tracing::warn!(client = %connection.caller, suppressed, why, "closed the connection of a client");
+                tracing::warn!(client = %connection.caller, suppressed, why = reason, "closed the connection of a client");
             }
-            self.close(now, id, &why, inputs);
+            self.close(now, id, &reason, inputs);
         }
     }
 }

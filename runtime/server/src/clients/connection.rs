@@ -96,8 +96,8 @@ impl Connection {
         let tls = self.pipe.tls();
         if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
             let invalid = |error| {
-                let why = format!("the common name in the client's certificate is not a valid user name: {error}");
-                PipeError::Tls(TlsError::Other(why))
+                let reason = format!("the common name in the client's certificate is not a valid user name: {error}");
+                PipeError::Tls(TlsError::Other(reason))
             };
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }

@@ -13,18 +13,18 @@ pub(super) struct Deadlines {
 
 impl Deadlines {
     /// Sets the deadline of a connection, or removes it.
-    pub(super) fn set(&mut self, connection: ConnectionId, at: Option<Time>) {
-        let previous = match at {
-            Some(at) => self.by_connection.insert(connection, at),
+    pub(super) fn set(&mut self, connection: ConnectionId, deadline: Option<Time>) {
+        let previous = match deadline {
+            Some(deadline) => self.by_connection.insert(connection, deadline),
             None => self.by_connection.remove(&connection),
         };
-        if previous == at {
+        if previous == deadline {
             return;
         }
         if let Some(previous) = previous {
             self.by_time.remove(&(previous, connection));
         }
-        self.by_time.extend(at.map(|at| (at, connection)));
+        self.by_time.extend(deadline.map(|deadline| (deadline, connection)));
     }
 
     /// The earliest deadline.

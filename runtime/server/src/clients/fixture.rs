@@ -216,8 +216,15 @@ impl Fixture {
             },
             ..Report::default()
         };
-        let (activity, compacted, watches) = Default::default();
-        Diagnostics { report, latencies, rejections, overview: None, activity, compacted, watches }
+        Diagnostics {
+            report,
+            latencies,
+            rejections,
+            overview: None,
+            activity: Default::default(),
+            compacted: Default::default(),
+            watches: Default::default(),
+        }
     }
 
     pub fn run_iterations(&mut self, count: usize) {
@@ -247,9 +254,9 @@ impl Fixture {
     }
 
     /// Queues a native response whose payload is `bytes` long.
-    pub fn reply(&mut self, to: ConnectionId, bytes: usize) {
+    pub fn reply(&mut self, connection: ConnectionId, bytes: usize) {
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from(vec![7; bytes]) };
-        self.clients.reply(self.now, to, response, &mut self.inputs);
+        self.clients.reply(self.now, connection, response, &mut self.inputs);
     }
 
     /// Reads until the connection is closed.
@@ -271,6 +278,7 @@ impl Fixture {
         self.read_to_end(&mut socket)
     }
 
+    /// Sends an HTTP `GET` request on a new connection, and returns the status code and the body of the response.
     pub fn get(&mut self, path: &str) -> (u16, String) {
         let response = self.send_request(format!("GET {path} HTTP/1.0\r\n\r\n"));
         let (head, body) = response.split_once("\r\n\r\n").unwrap();

@@ -1,5 +1,5 @@
-//! In a member that tests its clients, the requests and responses of native connections pass through the gateway, which
-//! may hold them back or refuse them.
+//! Fault injection for native connections. In a member that injects faults to test its clients, their requests and
+//! responses pass through the gateway, which may delay or reject them.
 
 use super::{Clients, connection::Protocol};
 use crate::gateway::Traffic;
@@ -7,7 +7,7 @@ use iosdb_core::{ConnectionId, Input, Time};
 use std::collections::VecDeque;
 
 impl Clients {
-    /// Intercepts the requests in `inputs` from the position `first` on.
+    /// Passes the requests in `inputs`, starting at the index `first`, through the gateway.
     #[cold]
     pub(super) fn intercept_requests(&mut self, now: Time, first: usize, inputs: &mut VecDeque<Input>) {
         for input in inputs.split_off(first) {
@@ -27,7 +27,8 @@ impl Clients {
         }
     }
 
-    /// The node must get no request from a connection whose end it has heard of.
+    /// Delivers the delayed traffic that the gateway has released. Traffic of closed connections is dropped, because
+    /// the node must not receive a request from a connection after it was told that the connection is closed.
     #[cold]
     pub(super) fn deliver_released(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         for (id, traffic) in self.gateway.take_released() {

@@ -96,7 +96,7 @@ pub(crate) struct Clients {
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
-    /// Whether the member waits with an empty data directory, instead of opening its node.
+    /// Whether the member is waiting with an empty data directory instead of opening its node.
     pub(crate) lacks_data: bool,
     /// Connections to read from. Some may be closed already.
     readable: ReadQueue,
@@ -149,7 +149,7 @@ impl Clients {
     }
 
     /// Makes this the thread that reports the status of the certificates.
-    pub(crate) fn report_on(&mut self, certificates: PortCertificates, metrics: &Registry) {
+    pub(crate) fn report_certificates(&mut self, certificates: PortCertificates, metrics: &Registry) {
         self.certificates = certificates.clone();
         let help = "Increases every second while changed TLS files cannot be loaded. The old certificates stay in use";
         let failures = move || ConstCounter::new(certificates.reload_failures());
@@ -169,7 +169,7 @@ impl Clients {
         self.set_auth_enabled(false);
     }
 
-    /// Says whether clients without a user are [strangers] in the next [`Clients::receive`].
+    /// Sets whether the next [`Clients::receive`] treats clients without a user as [unauthenticated].
     pub(crate) fn set_auth_enabled(&mut self, is_enabled: bool) {
         self.unauthenticated.is_auth_enabled = is_enabled;
     }
@@ -210,12 +210,16 @@ impl Clients {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work =
             !self.readable.is_empty() || !self.unauthenticated.readable.is_empty() || self.gateway.is_active();
-        let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
-        // Ignore the gateway's timers until the node is open: a gateway turn needs the node's status.
-        let gateway = self.gateway.deadline().filter(|_| self.is_open);
-        let others =
-            [has_work.then_some(Time::ZERO), self.table.deadline(), self.certificate_checks.deadline(), gateway];
-        listeners.chain(others).flatten().min()
+        let listener_deadlines = self.listeners.iter().map(|(listener, _)| listener.deadline());
+        // Ignore the gateway's timers until the node is open, because the gateway needs the node's status to run them.
+        let gateway_deadline = self.gateway.deadline().filter(|_| self.is_open);
+        let other_deadlines = [
+            has_work.then_some(Time::ZERO),
+            self.table.deadline(),
+            self.certificate_checks.deadline(),
+            gateway_deadline,
+        ];
+        listener_deadlines.chain(other_deadlines).flatten().min()
     }
 
     /// How much detail [`Clients::serve`] needs in the status of the node; `None` if `serve` has no work to do.
@@ -260,7 +264,7 @@ impl Clients {
                 }
                 (_, Ok(_)) => {}
                 // Close the connection. The client backs off and reconnects, possibly to another member.
-                (_, Err(why)) => self.close(now, id, &why, inputs),
+                (_, Err(reason)) => self.close(now, id, &reason, inputs),
             }
         }
     }
@@ -274,16 +278,16 @@ impl Clients {
     pub(crate) fn reply(
         &mut self,
         now: Time,
-        to: ConnectionId,
+        connection: ConnectionId,
         response: ClientResponse,
         inputs: &mut VecDeque<Input>,
     ) {
-        if to.is_local() {
-            self.gateway.node_responded(now, to, response);
+        if connection.is_local() {
+            self.gateway.node_responded(now, connection, response);
         } else if self.is_intercepted {
-            self.intercept(now, to, Traffic::Response(response), inputs);
+            self.intercept(now, connection, Traffic::Response(response), inputs);
         } else {
-            self.queue_response(now, to, &response, inputs);
+            self.queue_response(now, connection, &response, inputs);
         }
     }
 
@@ -296,7 +300,7 @@ impl Clients {
         }
     }
 
-    /// Called when the node has stopped. Ends all HTTP and gRPC requests, and spends at most [`SHUTDOWN_TIMEOUT`] on
+    /// Called when the node has stopped. Aborts all HTTP and gRPC requests, and spends at most [`SHUTDOWN_TIMEOUT`] on
     /// sending the last responses.
     pub(crate) fn stop(&mut self, poll: &mut Poll, clock: &mut Clock) {
         let deadline = clock.now() + SHUTDOWN_TIMEOUT;
@@ -355,32 +359,32 @@ impl Clients {
     }
 
     /// Closes a connection once its queued output is sent.
-    fn close_gracefully(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
+    fn close_gracefully(&mut self, now: Time, id: ConnectionId, reason: &str, inputs: &mut VecDeque<Input>) {
         let Some(connection) = self.table.get_mut(id) else { return };
-        tracing::debug!(connection = id.0, why, "sending the last response");
+        tracing::debug!(connection = id.0, why = reason, "sending the last response");
         let protocol = std::mem::replace(&mut connection.protocol, Protocol::Closing { is_shut_down: false });
         connection.active_at = now;
         connection.pipe.finish();
         mark_unsent(&mut self.unsent, id, connection);
-        self.end_requests(id, &protocol, inputs);
+        self.cancel_requests(id, &protocol, inputs);
     }
 
     /// Closes a connection at once.
-    fn close(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
-        self.report_handshake(now, id);
+    fn close(&mut self, now: Time, id: ConnectionId, reason: &str, inputs: &mut VecDeque<Input>) {
+        self.report_handshake_failure(now, id);
         self.unauthenticated.release(id);
         let Some(connection) = self.table.remove(id) else { return };
-        self.end_requests(id, &connection.protocol, inputs);
+        self.cancel_requests(id, &connection.protocol, inputs);
         let address = connection.address;
         if connection.is_identified() || connection.is_surplus {
-            tracing::debug!(connection = id.0, %address, why, "client gone");
+            tracing::debug!(connection = id.0, %address, why = reason, "client gone");
         } else if let Some(suppressed) = self.unidentified_log.record(now) {
-            tracing::info!(%address, why, suppressed, "a connection that sent no request was closed");
+            tracing::info!(%address, why = reason, suppressed, "a connection that sent no request was closed");
         }
     }
 
-    /// Tells the node or the gateway that a connection is closed, which ends its requests.
-    fn end_requests(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
+    /// Tells the node or the gateway that a connection is closed, so that they drop its pending requests.
+    fn cancel_requests(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
         match protocol {
             Protocol::Native(native) if native.is_known_to_node => {
                 inputs.push_back(Input::ClientClosed { connection: id })
@@ -390,19 +394,20 @@ impl Clients {
         }
     }
 
-    /// Counts and logs a failed TLS handshake when its connection ends.
-    fn report_handshake(&mut self, now: Time, id: ConnectionId) {
+    /// Counts and logs the failure of a connection's TLS handshake, if there was one. Called when the connection
+    /// closes.
+    fn report_handshake_failure(&mut self, now: Time, id: ConnectionId) {
         let Some(Connection { pipe, address, .. }) = self.table.get_mut(id) else { return };
-        let Some(why) = pipe.tls().and_then(|tls| tls.take_handshake_failure()) else { return };
+        let Some(reason) = pipe.tls().and_then(|tls| tls.take_handshake_failure()) else { return };
         self.handshake_failures.inc();
         if let Some(suppressed) = self.handshake_log.record(now) {
-            tracing::warn!(client = %address, suppressed, %why, "a TLS handshake has failed");
+            tracing::warn!(client = %address, suppressed, why = %reason, "a TLS handshake has failed");
         }
     }
 }
 
 /// Adds an input for the node. A `FlowControl` input goes before all queued requests, so that it takes effect before
-/// the node answers those requests. `FlowControl` inputs keep their order among themselves.
+/// the node responds to those requests. `FlowControl` inputs keep their order among themselves.
 fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     let is_flow_control = |input: &Input| matches!(input, Input::FlowControl { .. });
     if is_flow_control(&input) {
@@ -412,6 +417,7 @@ fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     }
 }
 
+/// Adds a connection to the read queue of its tenant, if it can be read and is not queued yet.
 fn mark_readable(readable: &mut ReadQueue, id: ConnectionId, connection: &mut Connection, gateway: &dyn Gateway) {
     if connection.may_read() && !std::mem::replace(&mut connection.is_in_read_queue, true) {
         let tenant = gateway.last_caller(id).unwrap_or(&connection.caller).borrowed().tenant();
@@ -419,6 +425,7 @@ fn mark_readable(readable: &mut ReadQueue, id: ConnectionId, connection: &mut Co
     }
 }
 
+/// Adds a connection to the list of those with output to send, unless it is already listed.
 fn mark_unsent(unsent: &mut Vec<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
     if !std::mem::replace(&mut connection.is_in_send_queue, true) {
         unsent.push(id);

@@ -31,7 +31,7 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
-    /// The bytes of a refused request that have yet to arrive.
+    /// The number of bytes of a rejected request that have yet to arrive. They are discarded.
     bytes_to_skip: usize,
     /// The connection is known to come from a real client: a complete request has been admitted under `Admission::All`.
     pub(super) is_identified: bool,
@@ -41,12 +41,12 @@ pub(super) struct Native {
     is_backpressure_reported: bool,
     /// While a request is only partly received: when the upload began, or when the client last got a progress report.
     uploading_since: Option<Time>,
-    /// Refusals that do not come from the node. They wait here until [`Native::respond`].
+    /// Rejections that do not come from the node. They wait here until [`Native::respond`] sends them.
     rejections: Vec<ClientResponse>,
     /// The credentials from the connection's login request, until they are passed to the gateway for verification.
     pub(super) credentials: Option<Box<Credentials>>,
     /// Tags of the `Members` requests that are deferred while a login is being verified. A client sends nothing else
-    /// until these requests are answered. `None` if no login is being verified.
+    /// until it has the responses to these requests. `None` if no login is being verified.
     handshakes: Option<Vec<u64>>,
     /// The sessions that the connection has used and not closed, up to [`LISTED_SESSIONS_MAX`].
     pub(super) sessions: Vec<SessionId>,
@@ -85,7 +85,7 @@ impl Native {
                 continue;
             }
             let rejection = match admission {
-                Admission::StatusOnly if !asks_for_status(&request) => Rejection::OVERLOADED,
+                Admission::StatusOnly if !is_status_request(&request) => Rejection::OVERLOADED,
                 Admission::NoData => Rejection::NoData,
                 _ if admission == Admission::Nothing || self.handshakes.is_some() => Rejection::NotReady,
                 _ => {
@@ -101,15 +101,16 @@ impl Native {
         Ok(())
     }
 
-    /// Refuses the request that is arriving from a caller without a user, if its payload has more than `max` bytes.
+    /// Rejects the partly received request of an unauthenticated caller if its payload has more than `max` bytes.
+    /// Returns the rejection, if any.
     pub(super) fn reject_above(&mut self, max: usize, caller: &Caller) -> Result<Option<Rejection>, FrameError> {
-        let Some((request, rest)) = self.reader.abandon_above(max)? else { return Ok(None) };
+        let Some((request, remaining_bytes)) = self.reader.abandon_above(max)? else { return Ok(None) };
         let rejection = match caller.borrowed().principal() {
             _ if self.handshakes.is_some() => Rejection::NotReady,
             Principal::Rejected => Rejection::Denied(Denial::Credentials),
             _ => Rejection::Denied(Denial::NoUser),
         };
-        self.bytes_to_skip = rest;
+        self.bytes_to_skip = remaining_bytes;
         self.rejections.push(ClientResponse::Rejected { request: request.key(), rejection: rejection.clone() });
         Ok(Some(rejection))
     }
@@ -133,7 +134,7 @@ impl Native {
         inputs.extend(requests.map(|request| Input::Client { connection, request }));
     }
 
-    /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its request is
+    /// Queues the rejections that the last socket read produced. Also tells a client on a slow link that its request is
     /// arriving; otherwise the client would time out and send the request again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
         let mut push =
@@ -166,23 +167,24 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. An inquiry about a pending request counts too, because an inquiry must not
-/// be refused: its refusal would carry the `RequestKey` of the pending request. The client would then wrongly conclude
-/// that a later attempt of the pending request was refused.
-fn asks_for_status(request: &ClientRequest) -> bool {
+/// Whether a request only queries status. An inquiry about a pending request counts too, because an inquiry must not be
+/// rejected: its rejection would carry the `RequestKey` of the pending request. The client would then wrongly conclude
+/// that a later attempt of the pending request was rejected.
+fn is_status_request(request: &ClientRequest) -> bool {
     matches!(
         request.body,
         Body::Hello | Body::Members | Body::Inquire { .. } | Body::Admin(Admin::Status | Admin::Report)
     ) || matches!(&request.body, Body::Relay { request, .. } if matches!(**request, Admin::Status | Admin::Report))
 }
 
-/// Answers a client of another version with an arbitrary frame, whose head tells the client this member's version.
+/// Responds to a client of another protocol version with an arbitrary frame, whose header tells the client this
+/// member's version.
 pub(super) fn announce_version(pipe: &mut Pipe) {
     let response: ClientResponse = ClientResponse::Done { tag: ANNOUNCEMENT };
     pipe.push_chunks(Encoder::default().encode(&response).expect("the frame is small"));
 }
 
-/// The refusal to send instead of a read response that exceeds the frame limit. A write cannot be refused at this
+/// The rejection to send instead of a read response that exceeds the frame limit. A write cannot be rejected at this
 /// point, because it was already executed. Its client gets no response and reports an unknown outcome.
 pub(super) fn rejection_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {

@@ -1,43 +1,49 @@
-//! Lowers the memory for clients when the kernel's count nears the budget. The member's own counts miss spare capacity,
-//! the state inside libraries and fragmentation, and a hostile client can multiply each.
+//! Lowers the memory limit for clients when the resident memory of the process, as the kernel reports it, approaches
+//! the budget. The member's own accounting is not enough, because it misses the spare capacity of buffers, the state
+//! inside libraries and fragmentation, and a hostile client can inflate each of them.
 
 use super::table::ClientLimits;
 use crate::host_info::anonymous_bytes;
 use iosdb_core::{Nanos, Time};
 
 const SAMPLE_INTERVAL: Nanos = Nanos::millis(5);
-/// Clients that together hold less are not the cause of a shortage.
+/// If all clients together hold fewer bytes than this, they are not the cause of a memory shortage.
 const HELD_BYTES_MIN: usize = 64 << 10;
-/// Clients begin to lose half of their memory this far below the budget, because one iteration can allocate as much.
+/// When resident memory comes this close to the budget, the clients' memory is halved. The margin is needed because one
+/// loop iteration can allocate this much.
 const HEADROOM_BYTES: u64 = 24 << 20;
 
 #[derive(Default)]
-pub(super) struct Pressure {
+pub(super) struct MemoryPressure {
     next_sample: Time,
-    /// The resident memory at which clients last lost half of theirs. The allocator keeps what they freed, so only
-    /// further growth shows that this was not enough.
+    /// The resident memory, in bytes, when the clients' memory was last halved. The allocator does not return the freed
+    /// memory to the kernel, so only further growth shows that halving was not enough.
     halved_at: u64,
 }
 
-impl Pressure {
-    /// How many bytes the clients may keep, who hold `held` by the member's counts.
-    pub(super) fn allowance(&mut self, now: Time, held: usize, limits: &ClientLimits) -> usize {
-        if held < HELD_BYTES_MIN || now < self.next_sample {
+impl MemoryPressure {
+    /// How many bytes all clients together may keep. `held_bytes` is what they hold now, by the member's own
+    /// accounting.
+    pub(super) fn allowance(&mut self, now: Time, held_bytes: usize, limits: &ClientLimits) -> usize {
+        if held_bytes < HELD_BYTES_MIN || now < self.next_sample {
             return usize::MAX;
         }
         self.next_sample = now + SAMPLE_INTERVAL;
-        self.allowance_at(anonymous_bytes(), held, limits)
+        self.allowance_at(anonymous_bytes(), held_bytes, limits)
     }
 
-    fn allowance_at(&mut self, resident: u64, held: usize, limits: &ClientLimits) -> usize {
+    /// The allowance at a given resident memory. Above seven eighths of the budget, clients get an eighth of their
+    /// usual limit, but at least enough for two requests. Within [`HEADROOM_BYTES`] of the budget, their memory is also
+    /// halved whenever resident memory has grown by another 1/64 of the budget.
+    fn allowance_at(&mut self, resident_bytes: u64, held_bytes: usize, limits: &ClientLimits) -> usize {
         let budget = limits.resident_memory;
-        let scarce = (limits.memory / 8).max(2 * limits.message_bytes());
-        self.halved_at = self.halved_at.min(resident);
-        if resident > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at + budget / 64) {
-            self.halved_at = resident;
-            return scarce.min(held / 2);
+        let reduced_limit = (limits.memory / 8).max(2 * limits.message_bytes());
+        self.halved_at = self.halved_at.min(resident_bytes);
+        if resident_bytes > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at + budget / 64) {
+            self.halved_at = resident_bytes;
+            return reduced_limit.min(held_bytes / 2);
         }
-        if resident > budget / 8 * 7 { scarce } else { usize::MAX }
+        if resident_bytes > budget / 8 * 7 { reduced_limit } else { usize::MAX }
     }
 }
 
@@ -48,8 +54,9 @@ mod tests {
     #[test]
     fn clients_get_an_eighth_near_the_budget_and_lose_half_at_each_further_growth() {
         let limits = ClientLimits { memory: 64 << 20, resident_memory: 640 << 20, ..ClientLimits::default() };
-        let mut pressure = Pressure::default();
-        let allowances = [560, 561, 617, 627, 628, 100, 617].map(|it| pressure.allowance_at(it << 20, 1000, &limits));
+        let mut pressure = MemoryPressure::default();
+        let allowances = [560, 561, 617, 627, 628, 100, 617]
+            .map(|resident_mib| pressure.allowance_at(resident_mib << 20, 1000, &limits));
         assert_eq!(allowances, [usize::MAX, 8 << 20, 500, 8 << 20, 500, usize::MAX, 500]);
     }
 }

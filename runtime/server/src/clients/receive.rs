@@ -21,17 +21,18 @@ use std::collections::VecDeque;
 const READ_BYTES_PER_ITERATION: usize = 1 << 20;
 /// The size of one read.
 const READ_BYTES: usize = 32 << 10;
-/// A native request, and a read, count as this many bytes besides their length.
+/// The fixed cost of each native request and of each read, in bytes. It is charged in addition to their length.
 pub(super) const REQUEST_BYTES: usize = 256;
-/// A byte of HTTP counts this many times, because a dozen bytes can open a stream.
+/// A byte of HTTP costs this many times as much as a native byte, because a dozen bytes can open a stream.
 const HTTP_WEIGHT: usize = 16;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
 const DEADLINES_PER_ITERATION: usize = 64;
 const ROOT_USER: &str = "root";
 
-/// Limits what the kernel holds for a client that does not read. Its own limit is 4 MiB, which a container is charged
-/// for. Bytes in flight are not limited. Does nothing on systems other than Linux.
+/// Limits the unsent bytes that the kernel buffers for a client that does not read. The kernel's default limit is 4
+/// MiB, which counts toward a container's memory. Bytes in flight are not limited. Does nothing on systems other than
+/// Linux.
 fn limit_unsent(_pipe: &mut iosdb_net::Pipe) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if _pipe.is_tcp() {
@@ -47,9 +48,9 @@ impl Clients {
         self.accept(now, poll, inputs);
         for _ in 0..DEADLINES_PER_ITERATION {
             let Some(id) = self.table.due(now) else { break };
-            let timeout = self.table.timeout(id, &*self.gateway).filter(|(at, _)| *at <= now);
+            let timeout = self.table.timeout(id, &*self.gateway).filter(|(deadline, _)| *deadline <= now);
             match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
-                Some((_, why)) => self.close(now, id, why, inputs),
+                Some((_, reason)) => self.close(now, id, reason, inputs),
                 None => self.table.schedule(id, &*self.gateway),
             }
         }
@@ -59,8 +60,8 @@ impl Clients {
         let mut budget = unauthenticated::BYTES_PER_ITERATION;
         let mut cpu_budget = CpuBudget::new(unauthenticated::CPU_TIME_PER_ITERATION);
         while let Some(id) = self.unauthenticated.readable.pop_front_if(|_| budget > 0 && cpu_budget.begin_step()) {
-            if let Err(why) = self.read(now, id, &mut budget, inputs) {
-                self.close(now, id, &why, inputs);
+            if let Err(reason) = self.read(now, id, &mut budget, inputs) {
+                self.close(now, id, &reason, inputs);
             }
             // An HTTP request may have arrived with the end of the handshake.
             self.promote(now, id, inputs);
@@ -86,8 +87,8 @@ impl Clients {
 
     /// Starts to serve a connection.
     pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
-        if let Some((id, why)) = self.table.free_capacity(now, &accepted, &*self.gateway) {
-            self.close(now, id, why, inputs);
+        if let Some((id, reason)) = self.table.pick_eviction(now, &accepted, &*self.gateway) {
+            self.close(now, id, reason, inputs);
         }
         let Accepted { mut pipe, address, scope } = accepted;
         let id = self.table.next_id();
@@ -109,23 +110,25 @@ impl Clients {
         let mut budget = READ_BYTES_PER_ITERATION;
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
-            let before = budget;
-            if let Some(connection) =
-                self.table.get(id).filter(|it| self.unauthenticated.include(id, it, &*self.gateway))
+            let budget_before = budget;
+            if let Some(connection) = self
+                .table
+                .get(id)
+                .filter(|connection| self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway))
             {
                 self.unauthenticated.readable.push_back(tenant_of(connection.address), unauthenticated::READ_BYTES, id);
-            } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
-                self.close(now, id, &why, inputs);
+            } else if let Err(reason) = self.read(now, id, &mut budget, inputs) {
+                self.close(now, id, &reason, inputs);
             }
-            self.readable.charge(tenant, before - budget);
+            self.readable.charge(tenant, budget_before - budget);
         }
     }
 
     /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
-    /// room or can close another connection to make room. Returns whether the connection was promoted.
+    /// capacity or can evict another connection. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
-        if let Some((other, why)) = self.table.free_capacity_to_promote(now, id, &*self.gateway) {
-            self.close(now, other, why, inputs);
+        if let Some((evicted, reason)) = self.table.pick_eviction_to_promote(now, id, &*self.gateway) {
+            self.close(now, evicted, reason, inputs);
         }
         let is_promoted = self.table.promote(id);
         if is_promoted && let Some(connection) = self.table.get(id) {
@@ -149,15 +152,15 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        let result = match self.unauthenticated.include(id, connection, &*self.gateway) {
+        let result = match self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway) {
             true => self.read_unauthenticated(now, id, budget, inputs),
-            false => self.read_user(now, id, budget, inputs),
+            false => self.read_authenticated(now, id, budget, inputs),
         };
         match result {
             Ok(()) => {}
-            Err(StreamError::Pipe(PipeError::Tls(why))) => {
-                self.report_handshake(now, id);
-                self.close_gracefully(now, id, &why.to_string(), inputs);
+            Err(StreamError::Pipe(PipeError::Tls(reason))) => {
+                self.report_handshake_failure(now, id);
+                self.close_gracefully(now, id, &reason.to_string(), inputs);
             }
             Err(StreamError::Frame(error @ FrameError::Version(_))) => {
                 announce_version(&mut self.table.get_mut(id).expect("reading closes no connection").pipe);
@@ -185,8 +188,9 @@ impl Clients {
         Ok(self.table.charge(id)?)
     }
 
-    /// Reads one piece, and subtracts its cost from `budget`.
-    fn read_user(
+    /// Reads one chunk from a connection that is not subject to the limits for [unauthenticated] clients, and subtracts
+    /// its cost from `budget`.
+    fn read_authenticated(
         &mut self,
         now: Time,
         id: ConnectionId,
@@ -194,15 +198,15 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let mut unread = READ_BYTES;
-        let known_inputs = inputs.len();
+        let inputs_before = inputs.len();
         let result = self.read_socket(now, id, (&mut unread, READ_BYTES), inputs);
-        let is_http = self.table.get(id).is_some_and(|it| matches!(it.protocol, Protocol::Http { .. }));
+        let is_http = self.table.get(id).is_some_and(|connection| matches!(connection.protocol, Protocol::Http { .. }));
         let bytes = (READ_BYTES - unread) * if is_http { HTTP_WEIGHT } else { 1 };
-        *budget = budget.saturating_sub(bytes + (1 + inputs.len() - known_inputs) * REQUEST_BYTES);
+        *budget = budget.saturating_sub(bytes + (1 + inputs.len() - inputs_before) * REQUEST_BYTES);
         result.map(drop)
     }
 
-    /// Reads one small piece, and subtracts its cost from `budget`.
+    /// Reads one small chunk from an [unauthenticated] connection, and subtracts its cost from `budget`.
     fn read_unauthenticated(
         &mut self,
         now: Time,
@@ -213,17 +217,17 @@ impl Clients {
         let was_handshaking = self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking());
         let mut unread = unauthenticated::READ_BYTES;
         let result = self.read_socket(now, id, (&mut unread, unauthenticated::READ_BYTES), inputs);
-        let least = if was_handshaking { unauthenticated::READ_BYTES } else { unauthenticated::READ_BYTES_MIN };
-        // One byte can complete a TLS record, so the plaintext counts.
-        let received = unauthenticated::READ_BYTES - unread;
-        let plaintext = *result.as_ref().unwrap_or(&0);
-        *budget = budget.saturating_sub(least.max(received).max(plaintext));
+        let min_cost = if was_handshaking { unauthenticated::READ_BYTES } else { unauthenticated::READ_BYTES_MIN };
+        // A single received byte can complete a large TLS record, so the cost is at least the size of the plaintext.
+        let received_bytes = unauthenticated::READ_BYTES - unread;
+        let plaintext_bytes = *result.as_ref().unwrap_or(&0);
+        *budget = budget.saturating_sub(min_cost.max(received_bytes).max(plaintext_bytes));
         result?;
         let connection = self.table.get_mut(id).expect("reading closes no connection");
         connection.handshake_bytes =
-            if connection.pipe.is_handshaking() { connection.handshake_bytes + received } else { 0 };
+            if connection.pipe.is_handshaking() { connection.handshake_bytes + received_bytes } else { 0 };
         if self.is_open
-            && self.unauthenticated.include(id, connection, &*self.gateway)
+            && self.unauthenticated.is_unauthenticated(id, connection, &*self.gateway)
             && let Protocol::Native(native) = &mut connection.protocol
         {
             self.unauthenticated.check_length(now, native, &connection.caller)?;
@@ -267,8 +271,8 @@ impl Clients {
             _ => true,
         };
         let mut length = 0;
-        let piece = chunk_max.min(scratch.len());
-        let result = pipe.read_with_budget(budget, &mut scratch[..piece], |bytes| {
+        let chunk_len = chunk_max.min(scratch.len());
+        let result = pipe.read_with_budget(budget, &mut scratch[..chunk_len], |bytes| {
             length += bytes.len();
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)

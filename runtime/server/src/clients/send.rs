@@ -17,11 +17,11 @@ impl Clients {
     pub(super) fn queue_response(
         &mut self,
         now: Time,
-        to: ConnectionId,
+        id: ConnectionId,
         response: &ClientResponse,
         inputs: &mut VecDeque<Input>,
     ) {
-        let Some(connection @ Connection { protocol: Protocol::Native(_), .. }) = self.table.get_mut(to) else {
+        let Some(connection @ Connection { protocol: Protocol::Native(_), .. }) = self.table.get_mut(id) else {
             return;
         };
         let frame = match self.encoder.encode_for_one(response) {
@@ -31,29 +31,29 @@ impl Clients {
                     tracing::error!(%error, suppressed, "a response of this member is too large to be sent");
                 }
                 let Some(rejection) = rejection_for(response, error) else { return };
-                return self.queue_response(now, to, &rejection, inputs);
+                return self.queue_response(now, id, &rejection, inputs);
             }
         };
         let length = match frame {
-            Encoded::Contiguous(piece) => piece.len(),
+            Encoded::Contiguous(bytes) => bytes.len(),
             Encoded::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
         };
-        if let Err(why) = Table::check_queue_capacity(connection, length) {
+        if let Err(reason) = Table::check_queue_capacity(connection, length) {
             // The connection is about to be closed, so drop its other requests: nobody could read their responses.
-            inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == to));
-            return self.close(now, to, why, inputs);
+            inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == id));
+            return self.close(now, id, reason, inputs);
         }
         connection.pipe.push(frame);
         connection.active_at = now;
-        mark_unsent(&mut self.unsent, to, connection);
+        mark_unsent(&mut self.unsent, id, connection);
     }
 
     /// Sends as much as the sockets accept. Tells the node about backpressure and closed connections through `inputs`.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        for (id, why) in self.gateway.take_closed() {
+        for (id, reason) in self.gateway.take_closed() {
             let Some(connection) = self.table.get_mut(id) else { continue };
             while queue_output(&mut *self.gateway, id, connection) {}
-            self.close_gracefully(now, id, &why, inputs);
+            self.close_gracefully(now, id, &reason, inputs);
         }
         for id in self.gateway.take_unsent() {
             let Some(connection) = self.table.get_mut(id) else { continue };
@@ -64,8 +64,8 @@ impl Clients {
         }
         let mut unsent = std::mem::take(&mut self.unsent);
         for id in unsent.drain(..) {
-            if let Err(why) = self.send(now, id, inputs) {
-                self.close(now, id, &why, inputs);
+            if let Err(reason) = self.send(now, id, inputs) {
+                self.close(now, id, &reason, inputs);
             }
         }
         self.unsent = unsent;
@@ -100,7 +100,7 @@ impl Clients {
                 *is_paused = !self.gateway.takes_input(id);
                 // Normally a read detects that the client has disconnected. While reading is paused, that cannot
                 // happen, and the client's call may never finish. So check for the disconnect here.
-                if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
+                if *is_paused && connection.pipe.is_read_closed() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }
             }

@@ -5,16 +5,16 @@
 //! native protocol. If there is none, the new connection replaces one from the IP address with the most connections,
 //! provided that this address has more than twice as many as the new connection's address. Until the new connection has
 //! completed its TLS handshake, this second rule evicts only unidentified connections (see *Time*). If no connection
-//! can be replaced, the new connection is *surplus*, and is closed soon. Until then it may ask for status, health and
-//! metrics; its other requests are refused as overloaded. So probes and operators are answered under any load.
+//! can be replaced, the new connection is *surplus*, and is closed soon. Until then it may request status, health and
+//! metrics; its other requests are rejected as overloaded. So probes and operators get a response under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
 //! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
 //! closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
-//! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. An HTTP connection may be silent for
-//! ever, because it can be evicted. The gateway sets the timeouts of its requests.
+//! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. An HTTP connection may be silent
+//! forever, because it can be evicted. The gateway sets the timeouts of its requests.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
@@ -25,7 +25,7 @@
 use super::{
     connection::{Accepted, Connection, Protocol},
     deadlines::Deadlines,
-    pressure::Pressure,
+    pressure::MemoryPressure,
 };
 use crate::{
     gateway::{Gateway, Scope},
@@ -62,7 +62,7 @@ const IDENTIFY_TIMEOUT: Nanos = Nanos::secs(5);
 const SEND_TIMEOUT: Nanos = Nanos::secs(30);
 /// How long a client may take to close a connection after its last response.
 const CLOSE_TIMEOUT: Nanos = Nanos::secs(1);
-/// The kernel aborts a connection if the client reads no data for this long, or answers no keepalive probe.
+/// The kernel aborts a connection if the client reads no data for this long, or responds to no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -80,8 +80,8 @@ pub struct ClientLimits {
     pub connections: usize,
     /// Maximum bytes held for all connections together: incomplete requests, and unsent responses.
     pub memory: usize,
-    /// Bounds `memory` plus [`ClientLimits::CONNECTION_BYTES`] for each open connection. So buffers may use the room of
-    /// connections that are not open.
+    /// Upper bound on the sum of `memory` and [`ClientLimits::CONNECTION_BYTES`] for each open connection. So the fewer
+    /// connections are open, the more memory is available for buffers.
     pub total_memory: usize,
     /// The budget of the whole process, in bytes. Clients get less than `memory` while resident memory is near it.
     pub resident_memory: u64,
@@ -95,7 +95,7 @@ pub struct ClientLimits {
     pub request_bytes: usize,
     /// Maximum number of compares in an etcd transaction, and of operations in each branch.
     pub transaction_operations: usize,
-    /// How often an idle etcd watch gets a notification, if it asks for that.
+    /// How often an idle etcd watch gets a progress notification, if it has requested them.
     pub progress_interval: Nanos,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
@@ -130,7 +130,7 @@ impl ClientLimits {
     }
 
     /// The limits of one worker thread.
-    pub(crate) fn of_worker(&self) -> Self {
+    pub(crate) fn per_worker(&self) -> Self {
         let threads = self.threads.max(1);
         Self {
             connections: self.connections.div_ceil(threads),
@@ -168,7 +168,7 @@ pub(super) struct Table {
     memory: usize,
     /// The part of `memory` that unidentified connections hold.
     unidentified_memory: usize,
-    pressure: Pressure,
+    pressure: MemoryPressure,
     rejections: Rejections,
     rejection_log: LogLimiter,
     evictions: Counter,
@@ -188,7 +188,7 @@ impl Table {
             deadlines: Deadlines::default(),
             memory: 0,
             unidentified_memory: 0,
-            pressure: Pressure::default(),
+            pressure: MemoryPressure::default(),
             rejections: Rejections::default(),
             rejection_log: LogLimiter::default(),
             evictions,
@@ -225,7 +225,7 @@ impl Table {
         self.limits.memory.min(self.limits.total_memory.saturating_sub(connection_bytes))
     }
 
-    /// Counts of refusals since the member started.
+    /// Counts of rejections since the member started.
     pub(super) fn rejections(&self) -> Rejections {
         self.rejections
     }
@@ -233,25 +233,25 @@ impl Table {
     // ---- The number of connections.
 
     /// Returns the connection, if any, that must be closed before a new one is inserted.
-    pub(super) fn free_capacity(
+    pub(super) fn pick_eviction(
         &mut self,
         now: Time,
-        new: &Accepted,
+        accepted: &Accepted,
         gateway: &dyn Gateway,
     ) -> Option<(ConnectionId, Reason)> {
-        let scope = new.scope;
+        let scope = accepted.scope;
         if self.has_capacity() && self.is_below_share(scope) {
             return None;
         }
         self.pick_idle_to_evict(now, scope, gateway)
-            .or_else(|| self.pick_from_busiest_host(&new.pipe, new.address, scope))
+            .or_else(|| self.pick_from_busiest_host(&accepted.pipe, accepted.address, scope))
             .or_else(|| {
                 let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
                 Some((*oldest, "it is the oldest connection above the limit"))
             })
     }
 
-    /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
+    /// Picks an idle connection to close, if closing it frees capacity for a connection in `scope`.
     fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &dyn Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_capacity() || !self.is_below_share(scope) {
             return None;
@@ -267,12 +267,20 @@ impl Table {
 
     /// Picks the least recently active connection of the IP address that has the most connections, so that one host
     /// cannot lock out all others.
-    fn pick_from_busiest_host(&self, new: &Pipe, address: SocketAddr, scope: Scope) -> Option<(ConnectionId, Reason)> {
-        let newcomer_count = self.by_address.of(tenant_of(address));
+    fn pick_from_busiest_host(
+        &self,
+        new_pipe: &Pipe,
+        address: SocketAddr,
+        scope: Scope,
+    ) -> Option<(ConnectionId, Reason)> {
+        let new_host_count = self.by_address.of(tenant_of(address));
         let (busiest_host, _) =
-            self.by_address.largest().filter(|(_, most)| scope == Scope::Full && *most > 2 * (newcomer_count + 1))?;
-        let of_busiest_host = self.iter().filter(|(_, it)| !it.is_surplus && tenant_of(it.address) == busiest_host);
-        let replaceable = of_busiest_host.filter(|(_, it)| !new.is_handshaking() || !it.is_identified());
+            self.by_address.largest().filter(|(_, count)| scope == Scope::Full && *count > 2 * (new_host_count + 1))?;
+        let of_busiest_host = self
+            .iter()
+            .filter(|(_, connection)| !connection.is_surplus && tenant_of(connection.address) == busiest_host);
+        let replaceable =
+            of_busiest_host.filter(|(_, connection)| !new_pipe.is_handshaking() || !connection.is_identified());
         let (id, _) = replaceable.min_by_key(|(_, connection)| connection.active_at)?;
         self.evictions.inc();
         Some((id, "its address had the most connections when the connection limit was reached"))
@@ -312,7 +320,7 @@ impl Table {
         ConnectionId(self.connections.next_key())
     }
 
-    /// Adds a new connection, after [`Table::free_capacity`].
+    /// Adds a new connection, after [`Table::pick_eviction`].
     pub(super) fn insert(&mut self, now: Time, mut connection: Connection) {
         let id = self.next_id();
         connection.identify_deadline =
@@ -338,7 +346,7 @@ impl Table {
     }
 
     /// Returns the connection, if any, that must be closed so that [`Table::promote`] succeeds for `id`.
-    pub(super) fn free_capacity_to_promote(
+    pub(super) fn pick_eviction_to_promote(
         &mut self,
         now: Time,
         id: ConnectionId,
@@ -348,12 +356,13 @@ impl Table {
             .get(id)
             .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
         self.pick_idle_to_evict(now, surplus.listener_scope, gateway).or_else(|| {
-            let surplus = self.get(id).filter(|it| !self.has_capacity() && !it.pipe.is_handshaking())?;
+            let surplus =
+                self.get(id).filter(|connection| !self.has_capacity() && !connection.pipe.is_handshaking())?;
             self.pick_from_busiest_host(&surplus.pipe, surplus.address, surplus.listener_scope)
         })
     }
 
-    /// Makes a surplus connection an ordinary one if there is room now. Returns whether it was promoted.
+    /// Makes a surplus connection an ordinary one if the table has capacity now. Returns whether it was promoted.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()
             && self.has_capacity()
@@ -397,7 +406,7 @@ impl Table {
 
     /// Updates the deadline of a connection.
     pub(super) fn schedule(&mut self, id: ConnectionId, gateway: &dyn Gateway) {
-        self.deadlines.set(id, self.timeout(id, gateway).map(|(at, _)| at));
+        self.deadlines.set(id, self.timeout(id, gateway).map(|(deadline, _)| deadline));
     }
 
     /// When a connection times out if nothing happens, and the reason to log then.
@@ -413,7 +422,7 @@ impl Table {
             Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
             Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response has been sent"),
-            _ => gateway.deadline_of(id).map(|at| (at, "its request took too long")),
+            _ => gateway.deadline_of(id).map(|deadline| (deadline, "its request took too long")),
         }
     }
 
@@ -429,7 +438,7 @@ impl Table {
 
     // ---- Memory.
 
-    /// Checks that a native connection has room for a response of `length` bytes.
+    /// Checks that the send queue of a native connection has capacity for a response of `length` bytes.
     pub(super) fn check_queue_capacity(connection: &Connection, length: usize) -> Result<(), Reason> {
         let queued = connection.pipe.queued();
         if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }

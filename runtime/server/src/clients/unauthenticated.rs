@@ -1,9 +1,10 @@
 //! The limits for connections whose caller is not known.
 //!
-//! A connection is a *stranger's* during its TLS handshake, and always at the `metrics` address. While authentication
-//! is on, it stays a stranger's until a certificate, a password or a token has shown a user. Strangers are read in
-//! small pieces, so whatever they send, in any protocol, makes little work for one loop iteration. And they have their
-//! own part of the memory, so they cannot displace users.
+//! A connection counts as *unauthenticated* during its TLS handshake, and always at the `metrics` address. While
+//! authentication is on, it stays unauthenticated until a certificate, a password or a token has identified a user.
+//! Unauthenticated connections are read in small chunks, so that whatever they send, in any protocol, causes little
+//! work in one loop iteration. They also have a separate share of the memory, so that they cannot crowd out
+//! authenticated users.
 
 use super::{
     connection::{Connection, Protocol},
@@ -18,23 +19,25 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const READ_BYTES: usize = 4 << 10;
 /// A shorter read counts as this many bytes.
 pub(super) const READ_BYTES_MIN: usize = 256;
-/// The bytes read from all strangers in one loop iteration. The last read may overshoot it. After a restart all clients
-/// connect at once, and without a limit the member would miss heartbeats.
+/// Maximum bytes read from all unauthenticated connections in one loop iteration. The last read may overshoot it. After
+/// a restart all clients connect at once, and without a limit the member would miss heartbeats.
 pub(super) const BYTES_PER_ITERATION: usize = 4 * READ_BYTES;
 /// No further read begins in a loop iteration once the reads have taken this much CPU time. Bytes alone are a poor
 /// measure, because a step of a handshake takes between 0.1 and 15 ms, depending on the keys and the certificates.
 pub(super) const CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
-/// The longest payload of a native request that is collected.
+/// Maximum payload of a native request from an unauthenticated client. A longer request is rejected without being
+/// buffered.
 const PAYLOAD_BYTES_MAX: usize = 8 << 10;
-/// Strangers together may hold a sixteenth of the memory for clients.
+/// All unauthenticated connections together may hold a sixteenth of the memory for clients.
 const MEMORY_DIVISOR: usize = 16;
-/// The most that one connection may hold. This also bounds its HTTP/2 streams, all of which each read visits.
+/// Maximum bytes that one unauthenticated connection may hold. This also bounds the number of its HTTP/2 streams, which
+/// matters because each read visits all of them.
 const CONNECTION_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(super) struct UnauthenticatedClients {
     pub(super) is_auth_enabled: bool,
-    /// The connections that wait to be read. IP addresses take turns.
+    /// The connections that wait to be read. The queue serves the IP addresses round-robin.
     pub(super) readable: FairQueue<ConnectionId>,
     /// The bytes of each connection that holds any. `by_size` has the same pairs, and `total` their sum.
     held: BTreeMap<ConnectionId, usize>,
@@ -44,20 +47,22 @@ pub(super) struct UnauthenticatedClients {
 }
 
 impl UnauthenticatedClients {
-    /// Until the node has read its state, authentication may be on.
+    /// The initial state. It assumes that authentication is on, because that is unknown until the node has read its
+    /// state.
     pub(super) fn while_opening() -> Self {
         Self { is_auth_enabled: true, ..Self::default() }
     }
 
+    /// Whether a connection currently counts as unauthenticated.
     #[inline]
-    pub(super) fn include(&self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) -> bool {
+    pub(super) fn is_unauthenticated(&self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) -> bool {
         let lacks_user = || connection.caller.borrowed().user().is_none() && !gateway.has_had_user(id);
         let is_unknown = connection.listener_scope == Scope::Monitoring || self.is_auth_enabled && lacks_user();
         // The input of a closing connection is not parsed, and the gateway has forgotten its user.
         connection.pipe.is_handshaking() || is_unknown && !matches!(connection.protocol, Protocol::Closing { .. })
     }
 
-    /// Refuses the native request that is arriving, if it is long.
+    /// Rejects the partly received native request if its payload exceeds [`PAYLOAD_BYTES_MAX`].
     pub(super) fn check_length(&mut self, now: Time, native: &mut Native, caller: &Caller) -> Result<(), FrameError> {
         if let Some(Rejection::Denied(denial)) = native.reject_above(PAYLOAD_BYTES_MAX, caller)?
             && let Some(suppressed) = self.rejection_log.record(now)
@@ -67,11 +72,11 @@ impl UnauthenticatedClients {
         Ok(())
     }
 
-    /// Records the bytes that a connection now holds as a stranger.
+    /// Records the bytes that a connection holds now, if it is unauthenticated. Otherwise removes its record.
     #[inline]
     pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) {
         self.release(id);
-        if self.include(id, connection, gateway)
+        if self.is_unauthenticated(id, connection, gateway)
             && let bytes @ 1.. =
                 connection.memory() + connection.handshake_bytes + gateway.memory_of_unauthenticated(id)
         {
@@ -89,7 +94,8 @@ impl UnauthenticatedClients {
         }
     }
 
-    /// The connection to close, if strangers hold too much. It is the largest, so that a flood keeps no login out.
+    /// The connection to close if unauthenticated connections hold too much memory. The largest one is chosen, so that
+    /// a flood does not prevent other clients from logging in.
     pub(super) fn next_eviction(&self, clients_memory: usize) -> Option<ConnectionId> {
         let (bytes, id) = *self.by_size.last()?;
         (bytes > CONNECTION_BYTES_MAX || self.total > clients_memory / MEMORY_DIVISOR).then_some(id)

@@ -48,7 +48,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 const METRICS_INTERVAL: Nanos = Nanos::millis(100);
 
 /// A message from the event loop to a worker.
-enum Order {
+enum WorkerCommand {
     /// Serve this newly accepted connection.
     Adopt(Box<Accepted>),
     Reply(ConnectionId, ClientResponse),
@@ -59,7 +59,7 @@ enum Order {
 }
 
 struct Mailbox {
-    orders: Vec<Order>,
+    commands: Vec<WorkerCommand>,
     /// Bytes of the responses that the worker has not passed to its sockets yet.
     response_bytes: usize,
     inputs: VecDeque<Input>,
@@ -69,7 +69,7 @@ struct Mailbox {
 }
 
 /// The state that the event loop shares with one worker.
-struct Link {
+struct SharedState {
     mailbox: Mutex<Mailbox>,
     changed: Condvar,
     /// Wakes the worker.
@@ -87,7 +87,7 @@ fn wake(waker: &Waker) {
     }
 }
 
-impl Link {
+impl SharedState {
     fn wait<'l>(&self, mailbox: MutexGuard<'l, Mailbox>) -> MutexGuard<'l, Mailbox> {
         self.changed.wait_timeout(mailbox, WAIT_INTERVAL).unwrap_or_else(PoisonError::into_inner).0
     }
@@ -95,11 +95,11 @@ impl Link {
 
 /// The event loop's end of one worker.
 struct Handle {
-    link: Arc<Link>,
+    shared: Arc<SharedState>,
     thread: Option<JoinHandle<()>>,
-    /// The orders for the worker that were collected in this loop iteration.
-    orders: Vec<Order>,
-    /// The total payload size, in bytes, of the responses that the [`Order::Reply`] entries in `orders` carry.
+    /// The commands for the worker that were collected in this loop iteration.
+    commands: Vec<WorkerCommand>,
+    /// The total payload size, in bytes, of the responses in `commands`.
     response_bytes: usize,
     /// Number of connections assigned to the worker, including any still in its mailbox.
     connections: u64,
@@ -107,7 +107,7 @@ struct Handle {
 
 impl Handle {
     /// Stops the member if the worker has panicked.
-    fn check(thread: &mut Option<JoinHandle<()>>) {
+    fn resume_panic(thread: &mut Option<JoinHandle<()>>) {
         if let Some(Err(panic)) = thread.take_if(|thread| thread.is_finished()).map(JoinHandle::join) {
             std::panic::resume_unwind(panic);
         }
@@ -134,27 +134,31 @@ impl Workers {
         let mut workers = Self { handles: Vec::new(), status: Arc::new(Mutex::new(status)) };
         for number in 1..=count {
             let poll = Poll::new()?;
-            let orders = Vec::new();
+            let commands = Vec::new();
             let inputs = VecDeque::new();
             let usage = ClientUsage::default();
             let mailbox =
-                Mailbox { orders, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
+                Mailbox { commands, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
             let mailbox = Mutex::new(mailbox);
             let own_waker = Waker::new(poll.registry(), Source::Waker.token())?;
-            let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: Arc::new(own_waker) });
-            let captured = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
+            let shared = Arc::new(SharedState { mailbox, changed: Condvar::new(), waker: Arc::new(own_waker) });
+            let worker_shared = shared.clone();
+            let status = workers.status.clone();
+            let event_loop = waker.clone();
+            let new_clients = new_clients.clone();
             let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
-                let (link, status, event_loop, new_clients) = captured;
-                let clients = new_clients(number, link.waker.clone());
+                let shared = worker_shared;
+                let clients = new_clients(number, shared.waker.clone());
                 let inputs = VecDeque::new();
                 let clock = Clock::default();
                 let tag = (number as u64) << WORKER_SHIFT;
-                Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
+                Worker { tag, clients, poll, clock, shared, status, event_loop, inputs, awaits_diagnostics: false }
+                    .run();
             })?;
             workers.handles.push(Handle {
-                link,
+                shared,
                 thread: Some(thread),
-                orders: Vec::new(),
+                commands: Vec::new(),
                 response_bytes: 0,
                 connections: 0,
             });
@@ -174,23 +178,23 @@ impl Workers {
     pub(crate) fn adopt(&mut self, accepted: Accepted) {
         let handle = self.handles.iter_mut().min_by_key(|handle| handle.connections).expect("there are workers");
         handle.connections += 1;
-        handle.orders.push(Order::Adopt(Box::new(accepted)));
+        handle.commands.push(WorkerCommand::Adopt(Box::new(accepted)));
     }
 
-    pub(crate) fn reply(&mut self, to: ConnectionId, response: ClientResponse) {
-        let (handle, id) = self.owner_of(to);
+    pub(crate) fn reply(&mut self, connection: ConnectionId, response: ClientResponse) {
+        let (handle, id) = self.owner_of(connection);
         handle.response_bytes += response.payload_len();
-        handle.orders.push(Order::Reply(id, response));
+        handle.commands.push(WorkerCommand::Reply(id, response));
     }
 
     pub(crate) fn close(&mut self, connection: ConnectionId) {
         let (handle, id) = self.owner_of(connection);
-        handle.orders.push(Order::Close(id));
+        handle.commands.push(WorkerCommand::Close(id));
     }
 
     /// Each worker sends a list of its connections, drops its copy of `sender`, and then wakes the event loop.
     pub(crate) fn list_connections(&mut self, sender: &Sender<Vec<ConnectionStatus>>) {
-        self.handles.iter_mut().for_each(|handle| handle.orders.push(Order::ListConnections(sender.clone())));
+        self.handles.iter_mut().for_each(|handle| handle.commands.push(WorkerCommand::ListConnections(sender.clone())));
     }
 
     /// The worker that owns a connection, and the worker-local connection id.
@@ -202,13 +206,13 @@ impl Workers {
     pub(crate) fn receive(&mut self, inputs: &mut VecDeque<Input>) -> bool {
         let mut needs_diagnostics = false;
         for handle in &mut self.handles {
-            Handle::check(&mut handle.thread);
-            let mailbox = &mut *lock(&handle.link.mailbox);
+            Handle::resume_panic(&mut handle.thread);
+            let mailbox = &mut *lock(&handle.shared.mailbox);
             for input in mailbox.inputs.drain(..) {
                 super::queue_input(inputs, input);
             }
             if mem::take(&mut mailbox.input_bytes) >= MAILBOX_BYTES_MAX {
-                handle.link.changed.notify_all();
+                handle.shared.changed.notify_all();
             }
             needs_diagnostics |= mailbox.needs_diagnostics;
             handle.connections = mailbox.usage.connections.used;
@@ -216,44 +220,44 @@ impl Workers {
         needs_diagnostics
     }
 
-    /// Answers the workers that wait for diagnostics. First publishes the metrics of `local`, the connections that the
-    /// event loop serves itself, so that the workers' HTTP pages include those metrics.
+    /// Sends `diagnostics` to the workers that wait for them. First publishes the metrics of `local`, the connections
+    /// that the event loop serves itself, so that the workers' HTTP pages include those metrics.
     pub(crate) fn send_diagnostics(&mut self, local: &Clients, diagnostics: &Diagnostics) {
         local.publish_metrics();
         for handle in &mut self.handles {
-            if mem::take(&mut lock(&handle.link.mailbox).needs_diagnostics) {
-                handle.orders.push(Order::Diagnostics(Box::new(diagnostics.clone())));
+            if mem::take(&mut lock(&handle.shared.mailbox).needs_diagnostics) {
+                handle.commands.push(WorkerCommand::Diagnostics(Box::new(diagnostics.clone())));
             }
         }
     }
 
-    /// Publishes the status, and passes the orders of this loop iteration to the workers.
+    /// Publishes the status, and passes the commands of this loop iteration to the workers.
     pub(crate) fn flush(&mut self, status: MemberStatus) {
         *lock(&self.status) = status;
-        self.post_orders();
-        for Handle { link, thread, .. } in &mut self.handles {
-            let mut mailbox = lock(&link.mailbox);
+        self.post_commands();
+        for Handle { shared, thread, .. } in &mut self.handles {
+            let mut mailbox = lock(&shared.mailbox);
             while mailbox.response_bytes >= MAILBOX_BYTES_MAX && thread.is_some() {
-                mailbox = link.wait(mailbox);
-                Handle::check(thread);
+                mailbox = shared.wait(mailbox);
+                Handle::resume_panic(thread);
             }
         }
     }
 
-    fn post_orders(&mut self) {
-        for handle in self.handles.iter_mut().filter(|handle| !handle.orders.is_empty()) {
-            let mut mailbox = lock(&handle.link.mailbox);
-            let was_already_woken = !mailbox.orders.is_empty();
-            let waits_for_room = mailbox.input_bytes >= MAILBOX_BYTES_MAX;
-            mailbox.orders.append(&mut handle.orders);
+    fn post_commands(&mut self) {
+        for handle in self.handles.iter_mut().filter(|handle| !handle.commands.is_empty()) {
+            let mut mailbox = lock(&handle.shared.mailbox);
+            let was_already_woken = !mailbox.commands.is_empty();
+            let waits_for_capacity = mailbox.input_bytes >= MAILBOX_BYTES_MAX;
+            mailbox.commands.append(&mut handle.commands);
             mailbox.response_bytes += mem::take(&mut handle.response_bytes);
             mailbox.usage.connections.used = mailbox.usage.connections.used.max(handle.connections);
             drop(mailbox);
-            if waits_for_room {
-                handle.link.changed.notify_all();
+            if waits_for_capacity {
+                handle.shared.changed.notify_all();
             }
             if !was_already_woken {
-                wake(&handle.link.waker);
+                wake(&handle.shared.waker);
             }
         }
     }
@@ -261,7 +265,7 @@ impl Workers {
     /// Adds the workers' usage to `usage`, which already holds the event loop's usage and the member-wide limits.
     pub(crate) fn add_usage(&self, usage: &mut ClientUsage) {
         for handle in &self.handles {
-            let ClientUsage { connections, memory, rejections, .. } = lock(&handle.link.mailbox).usage;
+            let ClientUsage { connections, memory, rejections, .. } = lock(&handle.shared.mailbox).usage;
             usage.connections.used += connections.used;
             usage.memory.used += memory.used;
             usage.rejections.requests += rejections.requests;
@@ -274,8 +278,8 @@ impl Workers {
 impl Drop for Workers {
     /// Lets the workers send their last responses, and waits for them.
     fn drop(&mut self) {
-        self.handles.iter_mut().for_each(|handle| handle.orders.push(Order::Stop));
-        self.post_orders();
+        self.handles.iter_mut().for_each(|handle| handle.commands.push(WorkerCommand::Stop));
+        self.post_commands();
         self.handles.iter_mut().filter_map(|handle| handle.thread.take()).for_each(|thread| _ = thread.join());
     }
 }
@@ -286,7 +290,7 @@ struct Worker {
     clients: Clients,
     poll: Poll,
     clock: Clock,
-    link: Arc<Link>,
+    shared: Arc<SharedState>,
     status: Arc<Mutex<MemberStatus>>,
     /// Wakes the event loop.
     event_loop: Arc<Waker>,
@@ -301,10 +305,10 @@ impl Worker {
         let mut metrics_due = None::<Time>;
         self.clients.open();
         loop {
-            let (orders, response_bytes, may_read) = self.take_orders();
+            let (commands, response_bytes, may_read) = self.take_commands();
             let now = self.clock.now();
-            let is_stopping = orders.last().is_some_and(|order| matches!(order, Order::Stop));
-            let diagnostics = self.execute_orders(now, orders);
+            let is_stopping = commands.last().is_some_and(|command| matches!(command, WorkerCommand::Stop));
+            let diagnostics = self.execute_commands(now, commands);
             if may_read {
                 self.clients.set_auth_enabled(lock(&self.status).auth.is_enabled);
                 self.clients.receive(now, self.poll.registry(), &mut self.inputs);
@@ -323,41 +327,44 @@ impl Worker {
             } else {
                 metrics_due.get_or_insert(now + METRICS_INTERVAL);
             }
-            let timeout = Time::earlier(self.clients.deadline(), metrics_due).map(|at| until(self.clock.now(), at));
+            let timeout =
+                Time::earlier(self.clients.deadline(), metrics_due).map(|deadline| until(self.clock.now(), deadline));
             self.clients
                 .poll(&mut self.poll, &mut events, timeout)
                 .expect("polling fails only with an invalid argument");
         }
     }
 
-    /// Takes the orders from the mailbox. Also returns the total payload size of the responses that these orders carry,
-    /// and whether the mailbox has room for inputs.
-    fn take_orders(&self) -> (Vec<Order>, usize, bool) {
-        let mut mailbox = lock(&self.link.mailbox);
-        if mailbox.input_bytes >= MAILBOX_BYTES_MAX && mailbox.orders.is_empty() {
-            mailbox = self.link.wait(mailbox);
+    /// Takes the commands from the mailbox. Also returns the total payload size of the responses in these commands,
+    /// and whether the mailbox has capacity for more inputs.
+    fn take_commands(&self) -> (Vec<WorkerCommand>, usize, bool) {
+        let mut mailbox = lock(&self.shared.mailbox);
+        if mailbox.input_bytes >= MAILBOX_BYTES_MAX && mailbox.commands.is_empty() {
+            mailbox = self.shared.wait(mailbox);
         }
-        (mem::take(&mut mailbox.orders), mailbox.response_bytes, mailbox.input_bytes < MAILBOX_BYTES_MAX)
+        (mem::take(&mut mailbox.commands), mailbox.response_bytes, mailbox.input_bytes < MAILBOX_BYTES_MAX)
     }
 
-    fn execute_orders(&mut self, now: Time, orders: Vec<Order>) -> Option<Box<Diagnostics>> {
+    fn execute_commands(&mut self, now: Time, commands: Vec<WorkerCommand>) -> Option<Box<Diagnostics>> {
         let mut diagnostics = None;
-        for order in orders {
-            match order {
-                Order::Adopt(accepted) => self.clients.adopt(now, *accepted, self.poll.registry(), &mut self.inputs),
-                Order::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
-                Order::Close(id) => self.clients.close_for_node(now, id),
-                Order::Diagnostics(received) => {
+        for command in commands {
+            match command {
+                WorkerCommand::Adopt(accepted) => {
+                    self.clients.adopt(now, *accepted, self.poll.registry(), &mut self.inputs)
+                }
+                WorkerCommand::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
+                WorkerCommand::Close(id) => self.clients.close_for_node(now, id),
+                WorkerCommand::Diagnostics(received) => {
                     diagnostics = Some(received);
                     self.awaits_diagnostics = false;
                 }
-                Order::ListConnections(sender) => {
+                WorkerCommand::ListConnections(sender) => {
                     // The receiver is gone only if the member stops.
                     let _ = sender.send(self.clients.list_connections(now));
                     drop(sender);
                     wake(&self.event_loop);
                 }
-                Order::Stop => {}
+                WorkerCommand::Stop => {}
             }
         }
         diagnostics
@@ -366,10 +373,10 @@ impl Worker {
     /// Passes the inputs of this iteration to the event loop. Also subtracts `response_bytes`, the size of the
     /// responses that this iteration has handled, from the mailbox's backlog.
     fn post_inputs(&mut self, response_bytes: usize) {
-        let asks_for_diagnostics =
+        let requests_diagnostics =
             self.clients.needs_diagnostics() && !mem::replace(&mut self.awaits_diagnostics, true);
-        let mut mailbox = lock(&self.link.mailbox);
-        let needs_wake = asks_for_diagnostics || mailbox.inputs.is_empty() && !self.inputs.is_empty();
+        let mut mailbox = lock(&self.shared.mailbox);
+        let needs_wake = requests_diagnostics || mailbox.inputs.is_empty() && !self.inputs.is_empty();
         for mut input in self.inputs.drain(..) {
             let (connection, payload_bytes) = match &mut input {
                 Input::Client { connection, request } => match &request.body {
@@ -385,15 +392,15 @@ impl Worker {
             mailbox.input_bytes += INPUT_OVERHEAD_BYTES + payload_bytes;
             mailbox.inputs.push_back(input);
         }
-        let adoptions = mailbox.orders.iter().filter(|order| matches!(order, Order::Adopt(_))).count();
+        let adoptions = mailbox.commands.iter().filter(|command| matches!(command, WorkerCommand::Adopt(_))).count();
         mailbox.usage = self.clients.usage();
         mailbox.usage.connections.used += adoptions as u64;
-        mailbox.needs_diagnostics |= asks_for_diagnostics;
+        mailbox.needs_diagnostics |= requests_diagnostics;
         let was_full = mailbox.response_bytes >= MAILBOX_BYTES_MAX;
         mailbox.response_bytes -= response_bytes;
         drop(mailbox);
         if was_full {
-            self.link.changed.notify_all();
+            self.shared.changed.notify_all();
         }
         if needs_wake {
             wake(&self.event_loop);

@@ -1,8 +1,8 @@
 //! The conditions that a member reports to operators. Each condition is an error or a warning. An error means that the
-//! member refuses requests or cannot serve. A warning announces such a problem in advance.
+//! member rejects requests or cannot serve. A warning announces such a problem in advance.
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
-//! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
+//! `ios_condition`, in the log ([`monitor`]), in the diagnostics of `ios doctor`, in `deploy/alerts.yml` and in
 //! `docs/operations/runbook.md`.
 
 mod monitor;
@@ -45,8 +45,9 @@ type Check = fn(&Report) -> Option<String>;
 impl Condition {
     /// Describes the problem in one sentence. Returns `None` if the member is not in this condition.
     pub fn describe(&self, report: &Report) -> Option<String> {
-        // A quarantine is the reason for all that the member lacks of its cluster.
-        let is_consequence = report.quarantine.is_some() && monitor::PART_OF_A_START.contains(&self.name);
+        // A quarantined member is cut off from its cluster, so conditions such as a missing leader are only
+        // consequences of the quarantine, and are not reported separately.
+        let is_consequence = report.quarantine.is_some() && monitor::STARTUP_CONDITIONS.contains(&self.name);
         (self.check)(report).filter(|_| !is_consequence)
     }
 }
@@ -98,7 +99,7 @@ conditions! {
     NOT_DURABLE = warning("not-durable", not_durable);
     ROOT_ON_LOOPBACK = warning("root-on-loopback", root_on_loopback);
     FOR_TESTS = warning("for-tests", for_tests);
-    DISK_DAMAGED = warning("disk-damaged", disk_damaged);
+    DISK_DAMAGED = warning("disk-damaged", disk_corrupted);
     DISK_SLOW = warning("disk-slow", disk_slow);
     DISK_NEARLY_FULL = warning("disk-nearly-full", disk_nearly_full);
     MEMORY_NEARLY_FULL = warning("memory-nearly-full", memory_nearly_full);
@@ -133,8 +134,8 @@ fn describe_if(holds: bool, sentence: &str) -> Option<String> {
 // ---- The disk.
 
 fn data_directory_gone(report: &Report) -> Option<String> {
-    let Storage::Gone(what) = &report.host.storage else { return None };
-    Some(format!("its data directory is gone ({what}): it answers reads and stores nothing"))
+    let Storage::Gone(reason) = &report.host.storage else { return None };
+    Some(format!("its data directory is gone ({reason}): it answers reads and stores nothing"))
 }
 
 fn disk_full(report: &Report) -> Option<String> {
@@ -156,8 +157,8 @@ fn disk_stalled(report: &Report) -> Option<String> {
 }
 
 fn out_of_resources(report: &Report) -> Option<String> {
-    let Storage::Shortage(what) = &report.host.storage else { return None };
-    Some(format!("the system refuses to write its files: {what}"))
+    let Storage::Shortage(error) = &report.host.storage else { return None };
+    Some(format!("the system refuses to write its files: {error}"))
 }
 
 fn not_durable(report: &Report) -> Option<String> {
@@ -173,8 +174,9 @@ fn for_tests(report: &Report) -> Option<String> {
     describe_if(report.host.version.ends_with(crate::VERSION_FOR_TESTS), sentence)
 }
 
-fn disk_damaged(report: &Report) -> Option<String> {
-    // Lost records are not in memory, so the advice for this condition would be wrong.
+fn disk_corrupted(report: &Report) -> Option<String> {
+    // The hint for this condition assumes that the member still has the data in memory. That is false while it is
+    // repairing lost records, so the condition is not reported then.
     report
         .scrub
         .unrepaired
@@ -198,7 +200,7 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 fn backup_overdue(report: &Report) -> Option<String> {
     let backup = report.usage.backup?;
     let now = report.status.time_of_day;
-    // A member that catches up has not yet seen the reports of later backups.
+    // A member that is still catching up may not have applied the entries that record later backups.
     (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
         false => "a backup is overdue: `ios backup` has not stored one of this cluster yet".to_owned(),
@@ -208,7 +210,7 @@ fn backup_overdue(report: &Report) -> Option<String> {
 // ---- Consensus.
 
 fn quarantined(report: &Report) -> Option<String> {
-    report.quarantine.as_ref().map(|why| format!("it is in quarantine, because {why}"))
+    report.quarantine.as_ref().map(|reason| format!("it is in quarantine, because {reason}"))
 }
 
 fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<String> {
@@ -219,9 +221,9 @@ fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<Strin
 }
 
 fn refused(report: &Report) -> Option<String> {
-    let (by, why) =
+    let (peer, reason) =
         report.rejection.filter(|_| report.status.leader.is_none() || report.status.role == ReportedRole::Learner)?;
-    Some(format!("{by} refuses it: {why}"))
+    Some(format!("{peer} refuses it: {reason}"))
 }
 
 fn foreign_member(report: &Report) -> Option<String> {
@@ -368,7 +370,7 @@ fn quota_nearly_full(report: &Report) -> Option<String> {
         .map(|amount| format!("the store is nearly full: it holds {amount}{}", quota_origin(report)))
 }
 
-/// The voters whose memory sets the quota of the cluster. Empty if all have the same.
+/// The voters whose memory or disk determines the quota of the cluster. Empty if all voters allow the same quota.
 pub fn smallest_voters(report: &Report) -> Vec<String> {
     let lowest = report.quotas.values().min();
     let highest = report.quotas.values().max();
@@ -381,7 +383,8 @@ fn quota_origin(report: &Report) -> String {
     if smallest.is_empty() { smallest } else { format!("; the memory or disk of {smallest} sets the quota") }
 }
 
-/// Machines of one type differ a little in their memory, so only a clear difference is reported.
+/// Machines of the same type differ slightly in their memory, so this member is reported only if its quota is clearly
+/// below the highest.
 fn smallest_member(report: &Report) -> Option<String> {
     let id = report.status.node;
     let quotas = &report.quotas;
@@ -463,11 +466,13 @@ fn certificate_invalid(report: &Report) -> Option<String> {
 }
 
 fn certificate_expiring(report: &Report) -> Option<String> {
-    let (&Certificate { not_before, not_after, ref others, .. }, now) = certificate(report)?;
-    let own = Expiry { not_before, not_after, ..Expiry::default() }.warning(now);
-    let own = own.filter(|_| (not_before..=not_after).contains(&now)).map(|it| format!("its TLS certificate {it}"));
-    let others = others.iter().filter_map(|other| Some(format!("{other} {}", other.warning(now)?)));
-    own.into_iter().chain(others).reduce(|all, next| format!("{all}; {next}"))
+    let (&Certificate { not_before, not_after, others: ref other_warnings, .. }, now) = certificate(report)?;
+    let own_warning = Expiry { not_before, not_after, ..Expiry::default() }.warning(now);
+    let own_warning = own_warning
+        .filter(|_| (not_before..=not_after).contains(&now))
+        .map(|warning| format!("its TLS certificate {warning}"));
+    let other_warnings = other_warnings.iter().filter_map(|other| Some(format!("{other} {}", other.warning(now)?)));
+    own_warning.into_iter().chain(other_warnings).reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn certificate_rejected(report: &Report) -> Option<String> {
@@ -481,7 +486,11 @@ fn tls_without_identity(report: &Report) -> Option<String> {
         (has_anonymous_peers, "its TLS between members has no authority, so anyone who reaches it can act as a member"),
         (is_generated, "it has made its own certificate for clients, so they cannot tell it from an impostor"),
     ];
-    faults.into_iter().filter(|(holds, _)| *holds).map(|(_, it)| it.to_owned()).reduce(|all, it| format!("{all}; {it}"))
+    faults
+        .into_iter()
+        .filter(|(holds, _)| *holds)
+        .map(|(_, fault)| fault.to_owned())
+        .reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn certificate_unsuitable(report: &Report) -> Option<String> {

@@ -10,22 +10,22 @@ use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Nanos = Nanos::secs(1);
-/// A refusal counts as recent for this many checks. These checks span a minute, so that every Prometheus scrape sees
-/// the refusal.
+/// A rejection counts as recent for this many checks. These checks cover a minute, so that every Prometheus scrape sees
+/// the rejection.
 const RECENT_CHECKS: usize = 60;
 /// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
-/// These errors are part of a normal start, of this member or of another. So they are logged as warnings at first, and
-/// as errors when they have lasted for [`START_CHECKS`].
-pub(super) const PART_OF_A_START: [&str; 6] =
+/// These errors also occur during a normal startup, of this member or of another. So they are logged as warnings at
+/// first, and as errors once they have lasted for [`STARTUP_CHECKS`] checks.
+pub(super) const STARTUP_CONDITIONS: [&str; 6] =
     [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
-const START_CHECKS: u64 = 60;
+const STARTUP_CHECKS: u64 = 60;
 
 pub(crate) struct Monitor {
     next_check: Time,
     /// The state of each condition, in the order of [`ALL`].
     states: Vec<ConditionState>,
-    /// The total refusal counts at the most recent checks, oldest first.
+    /// The total rejection counts at the most recent checks, oldest first.
     rejections: VecDeque<Rejections>,
     /// The applied index, and the time since which it has not advanced although writes are pending. `None` if no writes
     /// are pending.
@@ -53,7 +53,7 @@ impl Monitor {
     }
 
     /// Makes a check due at once. That check logs `condition` without waiting for a second check to confirm it. Call
-    /// this when the condition has made the member refuse a request.
+    /// this when the condition has made the member reject a request.
     pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
@@ -62,7 +62,7 @@ impl Monitor {
         }
     }
 
-    /// The refusals of the last minute. `total` counts the refusals since the member started.
+    /// The rejections of the last minute. `total` counts the rejections since the member started.
     pub(crate) fn recent_rejections(&self, total: Rejections) -> Rejections {
         let oldest = self.rejections[0];
         Rejections {
@@ -77,7 +77,7 @@ impl Monitor {
         self.commit_wait_start.filter(|(index, _)| *index == applied).map_or(Nanos::ZERO, |(_, since)| now.since(since))
     }
 
-    /// Checks all conditions. `total` counts the refusals since the member started.
+    /// Checks all conditions. `total` counts the rejections since the member started.
     pub(crate) fn check(&mut self, now: Time, report: &Report, total: Rejections) {
         self.next_check = now + CHECK_INTERVAL;
         if self.rejections.len() > RECENT_CHECKS {
@@ -90,12 +90,13 @@ impl Monitor {
         self.log(now, report);
     }
 
-    /// Each condition, and for how long it has held, if that is longer than in a normal start or election.
+    /// Each condition, with how long it has held. The duration is `None` unless the condition has held for longer than
+    /// it would during a normal startup or election.
     pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, Option<Nanos>)> {
-        let checks_min = |condition: &Condition| if PART_OF_A_START.contains(&condition.name) { 5 } else { 2 };
-        ALL.iter().zip(&self.states).map(move |(it, state)| {
-            let checks = Some(state.consecutive_checks).filter(|checks| *checks >= checks_min(it));
-            (it, checks.map(|checks| CHECK_INTERVAL.times(checks - 1)))
+        let checks_min = |condition: &Condition| if STARTUP_CONDITIONS.contains(&condition.name) { 5 } else { 2 };
+        ALL.iter().zip(&self.states).map(move |(condition, state)| {
+            let checks = Some(state.consecutive_checks).filter(|checks| *checks >= checks_min(condition));
+            (condition, checks.map(|checks| CHECK_INTERVAL.times(checks - 1)))
         })
     }
 
@@ -112,13 +113,14 @@ impl Monitor {
             state.consecutive_checks += 1;
             // Log only after two consecutive checks, because some conditions hold briefly at startup or in an election.
             let is_new = state.consecutive_checks >= 2 && !state.is_logged;
-            let error_from = if PART_OF_A_START.contains(&condition.name) { START_CHECKS } else { 0 };
+            let error_from = if STARTUP_CONDITIONS.contains(&condition.name) { STARTUP_CHECKS } else { 0 };
             if state.consecutive_checks != error_from && (!is_new || state.limiter.record(now).is_none()) {
                 continue;
             }
             state.is_logged = true;
             let message = format!("this member has a problem: {sentence}. `ios doctor` prints the next step");
-            // A new member takes no vote from the cluster, however long it waits.
+            // A learner that is not yet a member does not reduce the cluster's votes, however long it waits. So its
+            // condition is only logged as a warning.
             let is_joining = condition.name == LEARNER.name && !report.status.members.contains(&report.status.node);
             if condition.is_error && !is_joining && state.consecutive_checks >= error_from {
                 tracing::error!(condition = condition.name, "{message}");

@@ -17,9 +17,10 @@ use std::{
 /// A handle to a data directory, or to a directory in it. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectoryHandle {
-    /// The data directory first, and this directory last. Whoever controls one of them controls this directory.
+    /// The open directories from the data directory down to this one. All are kept because a user who controls any of
+    /// them also controls this directory.
     chain: Vec<Arc<File>>,
-    /// Only for messages.
+    /// Used for messages. Files are not opened by this path.
     pub(super) path: PathBuf,
 }
 
@@ -34,7 +35,8 @@ impl DirectoryHandle {
         self.chain.last().expect("a chain is not empty")
     }
 
-    /// Looks up the owner each time, because `chown` may run while a member does.
+    /// Resolves `name` relative to this directory. The owner is looked up on every call, because `chown` may run while
+    /// the member is running.
     pub(super) fn locate(&self, name: impl AsRef<Path>) -> io::Result<GuardedPath> {
         GuardedPath::with_owner(&self.chain, name.as_ref(), Owner::of_data)
     }
@@ -78,9 +80,11 @@ impl DirectoryHandle {
     }
 }
 
-/// The operations of a start. They wait while the system lacks resources, and their errors name the file.
+/// The operations used at startup. They wait while the system lacks resources, and their errors name the file.
 impl DirectoryHandle {
-    pub(super) fn attempt<T>(
+    /// Runs `action` on the entry `name`, and retries while the system lacks resources. `operation` is the verb for the
+    /// error message.
+    pub(super) fn with_entry<T>(
         &self,
         operation: &'static str,
         name: &str,
@@ -89,10 +93,10 @@ impl DirectoryHandle {
         retry_on_shortage(|| action(self.locate(name)?)).map_err(unusable(&self.path.join(name), operation))
     }
 
-    /// `None` if nothing has this name.
+    /// Opens the subdirectory `name`. Returns `None` if it does not exist.
     pub(super) fn child(&self, name: &str) -> Result<Option<Self>, DirectoryError> {
-        self.attempt("open", name, |place| match place.open_directory() {
-            // A link that leads nowhere may stand for a disk that is not mounted.
+        self.with_entry("open", name, |path| match path.open_directory() {
+            // A dangling symbolic link is an error, because it may point to a disk that is not mounted.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.path.join(name).is_symlink() => Ok(None),
             opened => {
                 Ok(Some(Self { chain: [&self.chain[..], &[Arc::new(opened?)]].concat(), path: self.path.join(name) }))
@@ -100,22 +104,22 @@ impl DirectoryHandle {
         })
     }
 
-    /// Creates a private directory unless it exists. It syncs in both cases, because an earlier process may not have.
+    /// Creates a subdirectory with owner-only permissions, unless it exists. This directory is synced in both cases,
+    /// because an earlier process may have exited before its sync.
     pub(super) fn create_child(&self, name: &str) -> Result<Self, DirectoryError> {
-        let created = self.attempt("make", name, |place| place.create_directory(Mode::RWXU));
-        let gone = || unusable(&self.path.join(name), "open")(io::ErrorKind::NotFound.into());
-        let child = self.child(name)?.ok_or_else(|| created.err().unwrap_or_else(gone))?;
+        let created = self.with_entry("make", name, |path| path.create_directory(Mode::RWXU));
+        let not_found_error = || unusable(&self.path.join(name), "open")(io::ErrorKind::NotFound.into());
+        let child = self.child(name)?.ok_or_else(|| created.err().unwrap_or_else(not_found_error))?;
         self.sync().map(|()| child)
     }
 
     /// The entries of the directory `name`, sorted. There are none if it does not exist.
     pub(super) fn names_in(&self, name: &str) -> Result<Vec<String>, DirectoryError> {
-        self.child(name)?
-            .map_or(Ok(Vec::new()), |directory_handle| directory_handle.attempt("read", ".", |place| place.list()))
+        self.child(name)?.map_or(Ok(Vec::new()), |child| child.with_entry("read", ".", |path| path.list()))
     }
 
-    pub(super) fn has(&self, name: &str) -> Result<bool, DirectoryError> {
-        Ok(self.names_in(".")?.iter().any(|found| found == name))
+    pub(super) fn contains(&self, name: &str) -> Result<bool, DirectoryError> {
+        Ok(self.names_in(".")?.iter().any(|entry| entry == name))
     }
 
     pub(super) fn sync(&self) -> Result<(), DirectoryError> {
@@ -128,30 +132,31 @@ impl DirectoryHandle {
         }
     }
 
-    /// Gives a file this content, atomically and durably.
+    /// Replaces the content of a file, atomically and durably.
     pub(crate) fn replace(&self, name: &str, content: &[u8]) -> Result<(), DirectoryError> {
-        let unfinished = format!("{name}.new");
-        self.attempt("write", &unfinished, |place| {
-            let mut file = place.open(OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
+        let temporary_name = format!("{name}.new");
+        self.with_entry("write", &temporary_name, |path| {
+            let mut file = path.open(OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
             file.write_all(content).and_then(|()| file.sync_all())
         })?;
-        self.rename_durably(&unfinished, name)
+        self.rename_durably(&temporary_name, name)
     }
 
     pub(super) fn rename_durably(&self, old: &str, new: &str) -> Result<(), DirectoryError> {
-        self.attempt("rename", old, |place| place.rename(&self.locate(new)?))?;
+        self.with_entry("rename", old, |path| path.rename(&self.locate(new)?))?;
         self.sync()
     }
 
-    /// Removes a directory with all that it holds, if it exists. No link is followed.
+    /// Removes a directory recursively, if it exists. Symbolic links are not followed.
     pub(super) fn remove_tree(&self, name: &str) -> Result<(), DirectoryError> {
-        let remove = |flags| self.attempt("remove", name, |place| place.remove(flags));
-        // An empty directory cannot be opened if root was killed before it could hand that over.
+        let remove = |flags| self.with_entry("remove", name, |path| path.remove(flags));
+        // Try to remove the entry without opening it first. If a root process was killed after it created a directory
+        // but before it changed the owner, the directory is empty and this process cannot open it.
         if remove(AtFlags::empty()).or_else(|_| remove(AtFlags::REMOVEDIR)).is_ok() {
             return Ok(());
         }
-        let Some(directory_handle) = self.child(name)? else { return Ok(()) };
-        directory_handle.names_in(".")?.iter().try_for_each(|entry| directory_handle.remove_tree(entry))?;
+        let Some(child) = self.child(name)? else { return Ok(()) };
+        child.names_in(".")?.iter().try_for_each(|entry| child.remove_tree(entry))?;
         remove(AtFlags::REMOVEDIR)
     }
 }

@@ -1,11 +1,14 @@
 //! File access that is safe for root in a directory that another user controls.
 //!
-//! That user can replace any name at any time, to make root read, overwrite or hand over another file. So root:
-//! - follows no symbolic link there, and opens only regular files;
+//! That user can replace any directory entry at any time, to trick root into reading or overwriting another file, or
+//! into changing its owner. So in such a directory, root:
+//! - follows no symbolic link, and opens only regular files;
 //! - opens a file with several hard links only if it belongs to that user;
-//! - hands over only what it has just created, by descriptor. A file that exists keeps its owner.
+//! - changes the owner only of files that it has just created, and does so by file descriptor. An existing file keeps
+//!   its owner.
 //!
-//! For other processes, and in root's own directories, each operation is the plain system call.
+//! For processes that do not run as root, and in directories that only root controls, each operation is the plain
+//! system call.
 
 use super::Owner;
 use rustix::{
@@ -30,15 +33,16 @@ use std::{
 /// Only the owner may read and write files.
 const OWNER_ONLY: Mode = Mode::RUSR.union(Mode::WUSR);
 
-/// The place of a file or directory, which need not exist.
+/// The location of a file or directory, which need not exist. If the path is *guarded*, the rules of this module apply
+/// to its operations.
 #[derive(Clone, Debug)]
 pub struct GuardedPath {
-    /// What `name` is relative to. `None` is the working directory.
+    /// The directory that `name` is relative to. `None` is the working directory.
     parent: Option<Arc<File>>,
     /// A single component, if the path is guarded.
     name: PathBuf,
     is_guarded: bool,
-    /// Who gets what root creates here.
+    /// The user who becomes the owner of the files and directories that root creates at this path.
     owner: Option<Owner>,
 }
 
@@ -49,7 +53,8 @@ enum Kind {
 }
 
 impl GuardedPath {
-    /// Guards the last component of `path`. The operator has chosen the way there, so that may have links.
+    /// Guards the last component of `path`. The operator has chosen the parent directories, so they may be symbolic
+    /// links.
     pub fn new(path: &Path) -> io::Result<Self> {
         Self::below(path.parent().unwrap_or(path), path)
     }
@@ -73,7 +78,9 @@ impl GuardedPath {
         Self { parent, name: name.to_owned(), is_guarded: false, owner: None }
     }
 
-    /// `chain` leads from the outermost directory that counts to the one that has `name`.
+    /// Guards all components of `name`, if this process is root and another user controls a directory of `chain`.
+    /// `chain` lists the directories from the outermost one to check down to the one that contains `name`. `owner_of`
+    /// determines who should own new files in a directory.
     pub(super) fn with_owner(
         chain: &[Arc<File>],
         name: &Path,
@@ -101,28 +108,37 @@ impl GuardedPath {
         self.is_guarded
     }
 
-    /// Fails if something is here that root must not open. Other errors are left to the operation that meets them.
+    /// Fails if the path is guarded and names something that root must not open. Other errors are ignored here, because
+    /// the following operation reports them.
     pub fn check(&self) -> io::Result<()> {
-        self.is_guarded.then(|| self.stat().ok()).flatten().map_or(Ok(()), |found| self.check_type(&found))
+        if self.is_guarded
+            && let Ok(stat) = self.stat()
+        {
+            return self.check_type(&stat);
+        }
+        Ok(())
     }
 
-    fn check_type(&self, found: &Stat) -> io::Result<()> {
-        let is_owners = self.owner.is_some_and(|owner| owner.user == found.st_uid);
-        let (what, remedy) = match FileType::from_raw_mode(found.st_mode) {
+    fn check_type(&self, stat: &Stat) -> io::Result<()> {
+        let belongs_to_owner = self.owner.is_some_and(|owner| owner.user == stat.st_uid);
+        let (description, remedy) = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => return Ok(()),
-            FileType::RegularFile if found.st_nlink <= 1 || is_owners => return Ok(()),
+            FileType::RegularFile if stat.st_nlink <= 1 || belongs_to_owner => return Ok(()),
             FileType::RegularFile => ("a hard link", "If you trust it, replace it with a copy"),
             FileType::Symlink => ("a symbolic link", "If you trust its target, move or mount that there"),
             _ => ("a special file", "Remove it"),
         };
-        Err(self.rejection(&format!("is {what}, which root does not open in the directory of another user. {remedy}")))
+        Err(self.rejection(&format!(
+            "is {description}, which root does not open in the directory of another user. {remedy}"
+        )))
     }
 
-    fn rejection(&self, why: &str) -> io::Error {
-        io::Error::new(ErrorKind::PermissionDenied, format!("{} {why}", self.name.display()))
+    fn rejection(&self, reason: &str) -> io::Error {
+        io::Error::new(ErrorKind::PermissionDenied, format!("{} {reason}", self.name.display()))
     }
 
-    /// Opens a file. One that [`OFlags::CREATE`] creates is private, and root hands it over.
+    /// Opens a file. A file that [`OFlags::CREATE`] creates gets owner-only permissions. If root creates it, it is
+    /// transferred to the owner of the directory.
     pub fn open(&self, flags: OFlags) -> io::Result<File> {
         if !self.is_guarded {
             return self.open_unchecked(flags);
@@ -133,16 +149,17 @@ impl GuardedPath {
                 result => result?,
             }
         }
-        // The file must not change before it is checked, and a FIFO must not block.
-        let harmless = flags.difference(OFlags::CREATE | OFlags::EXCL | OFlags::TRUNC);
-        let file = self.open_unchecked(harmless | OFlags::NONBLOCK | OFlags::NOCTTY)?;
-        // A hard link that was removed after the open would not be counted, so the name must still lead to the file.
-        let opened = fstat(&file)?;
-        let found = self.stat()?;
-        if (opened.st_dev, opened.st_ino) != (found.st_dev, found.st_ino) {
+        // Opening must not modify the file before it has been checked, and must not block on a FIFO.
+        let harmless_flags = flags.difference(OFlags::CREATE | OFlags::EXCL | OFlags::TRUNC);
+        let file = self.open_unchecked(harmless_flags | OFlags::NONBLOCK | OFlags::NOCTTY)?;
+        // An attacker could remove a hard link right after the open, so that the link count no longer shows it.
+        // Therefore check that the name still refers to the opened file.
+        let opened_stat = fstat(&file)?;
+        let named_stat = self.stat()?;
+        if (opened_stat.st_dev, opened_stat.st_ino) != (named_stat.st_dev, named_stat.st_ino) {
             return Err(self.rejection("was replaced while it was being opened"));
         }
-        self.check_type(&opened).and(self.check_type(&found))?;
+        self.check_type(&opened_stat).and(self.check_type(&named_stat))?;
         if flags.contains(OFlags::TRUNC) {
             file.set_len(0)?;
         }
@@ -183,12 +200,13 @@ impl GuardedPath {
         self.parent.as_ref().map_or(CWD, AsFd::as_fd)
     }
 
-    /// Creates a directory, which root hands over. Fails if the name exists.
+    /// Creates a directory. If root creates it, it is transferred to the owner of its parent. Fails if the name exists.
     pub(super) fn create_directory(&self, mode: Mode) -> io::Result<()> {
         self.create(Kind::Directory(mode))
     }
 
-    /// What root creates gets its name only after it was handed over. So a crash leaves nothing in the owner's way.
+    /// Root creates the entry under a temporary name, changes its owner, and only then renames it. So a crash leaves no
+    /// entry under the final name that belongs to root and would block the owner.
     fn create(&self, kind: Kind) -> io::Result<()> {
         if self.owner.is_none() {
             return self.create_in_place(kind);
@@ -196,14 +214,14 @@ impl GuardedPath {
         if self.stat().is_ok() {
             return Err(Errno::EXIST.into());
         }
-        let hidden = Self { name: format!(".{}.new", self.name.display()).into(), ..self.clone() };
-        // If a leftover cannot be removed, its creation fails.
-        let discard = || _ = hidden.remove(AtFlags::empty()).or_else(|_| hidden.remove(AtFlags::REMOVEDIR));
+        let temporary = Self { name: format!(".{}.new", self.name.display()).into(), ..self.clone() };
+        // The error can be ignored: if a leftover entry cannot be removed, creating the new one fails.
+        let discard = || _ = temporary.remove(AtFlags::empty()).or_else(|_| temporary.remove(AtFlags::REMOVEDIR));
         discard();
-        hidden.create_in_place(kind).inspect_err(|_| discard())?;
-        let renamed = renameat_with(self.parent(), &hidden.name, self.parent(), &self.name, RenameFlags::NOREPLACE);
+        temporary.create_in_place(kind).inspect_err(|_| discard())?;
+        let renamed = renameat_with(self.parent(), &temporary.name, self.parent(), &self.name, RenameFlags::NOREPLACE);
         match renamed.inspect_err(|_| discard()) {
-            // NFS lacks this flag, and a plain rename could replace the lock file of another process.
+            // NFS lacks `NOREPLACE`, and a plain rename could replace the lock file of another process.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => self.create_in_place(kind),
             result => Ok(result?),
         }
@@ -212,19 +230,22 @@ impl GuardedPath {
     fn create_in_place(&self, kind: Kind) -> io::Result<()> {
         let Kind::Directory(mode) = kind else {
             let file = self.open_unchecked(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-            return self.owner.map_or(Ok(()), |owner| self.hand_over(&file, owner));
+            return self.owner.map_or(Ok(()), |owner| self.change_owner(&file, owner));
         };
         mkdirat(self.parent(), &self.name, mode)?;
         let Some(owner) = self.owner else { return Ok(()) };
-        // No call both creates and opens a directory. If another one has taken its place, it must hold nothing.
+        // No system call both creates and opens a directory, so another directory may have replaced the new one in
+        // between. Its owner is therefore changed only if it is empty.
         let directory = self.open_directory()?;
         if !names_in(directory.try_clone()?)?.is_empty() {
             return Err(self.rejection("was replaced while it was being created"));
         }
-        self.hand_over(&directory, owner)
+        self.change_owner(&directory, owner)
     }
 
-    fn hand_over(&self, created: &File, owner: Owner) -> io::Result<()> {
+    /// Makes `owner` the owner of a file or directory that root has just created. If root lacks the privileges for
+    /// that, the entry keeps its owner and a warning is logged once.
+    fn change_owner(&self, created: &File, owner: Owner) -> io::Result<()> {
         static WARNING: Once = Once::new();
         let before = created.metadata()?;
         // Some file systems choose the owner themselves, as NFS does with `root_squash`.
@@ -259,8 +280,9 @@ impl GuardedPath {
     }
 }
 
-/// A volume of Kubernetes belongs to root, and a service writes there through its group, or because everybody may.
-/// In a sticky directory such as `/tmp`, nobody can replace root's names.
+/// Whether a user other than root can replace entries in the directory. The owner alone does not decide that: a
+/// Kubernetes volume belongs to root, but a service can write to it through its group or because it is world-writable.
+/// In a sticky directory such as `/tmp`, however, nobody else can replace root's entries.
 fn is_controlled_by_others(directory: &Metadata) -> bool {
     let is_like_tmp = directory.gid() == 0 && directory.mode() & 0o1000 != 0;
     directory.uid() != 0 || directory.mode() & 0o022 != 0 && !is_like_tmp

@@ -1,5 +1,6 @@
-//! The directory `member/` of a data directory: what it holds, its lock, and how a new disk gets into it.
-//! `docs/internals/lifecycle.md` has the layout, and says why a crash at any point does no harm.
+//! The directory `member/` of a data directory: its contents, its lock, and the installation of a new *disk* (the
+//! subdirectory `ios/` with the member's files). `docs/internals/lifecycle.md` describes the layout, and explains why a
+//! crash at any point is harmless.
 
 use super::{
     DirectoryError, DirectoryHandle, GuardedPath, IDENTITY, LOCK, LOG, SNAPSHOTS, lock_file, parse_file_name,
@@ -19,7 +20,8 @@ pub(super) const DISK: &str = "ios";
 const UNFINISHED: &str = "ios.tmp";
 const COMMITTED: &str = "ios.next";
 pub(super) const BACKUP: &str = "restored.backup";
-/// The directories of etcd. An empty directory in place of its database keeps it from starting.
+/// The names of etcd's directories and of its database. An empty directory in place of the database prevents etcd from
+/// starting.
 const ETCD_SNAP: &str = "snap";
 const ETCD_WAL: &str = "wal";
 const ETCD_DATABASE: &str = "db";
@@ -28,7 +30,7 @@ const ETCD_DATABASE: &str = "db";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found {
     Nothing,
-    /// The files of a member. They may be damaged.
+    /// The files of a member. They may be corrupted.
     Disk,
     /// The result of `ios restore --for-etcd`.
     Backup,
@@ -45,38 +47,43 @@ pub struct MemberDirectory {
 }
 
 impl MemberDirectory {
-    /// `None` if there is no such directory.
+    /// Opens `member/` in the data directory `data`, without locking it. Returns `None` if it does not exist.
     pub(super) fn find(data: &Path) -> Result<Option<Self>, DirectoryError> {
         let top = match retry_on_shortage(|| DirectoryHandle::open(data)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unusable(data, "read data directory"))?,
         };
-        // A neighbour may have any of these names, so only the files of a journal count.
-        let has_identity = data.join(IDENTITY).is_file() && top.read(IDENTITY).is_ok_and(|it| identity_of(&it).is_ok());
+        // Detect the layout of earlier versions. Another program that shares the directory may use the same names, so
+        // only a valid identity or the files of a journal count.
+        let has_identity =
+            data.join(IDENTITY).is_file() && top.read(IDENTITY).is_ok_and(|bytes| identity_of(&bytes).is_ok());
         if has_identity || has_journal(&top).unwrap_or(false) {
             return Err(DirectoryError::OldLayout(data.to_owned()));
         }
         let member = top.child(MEMBER)?;
-        if member.is_none() && top.has(BACKUP)? {
+        if member.is_none() && top.contains(BACKUP)? {
             return Err(DirectoryError::OldLayout(data.to_owned()));
         }
         Ok(member.map(|directory_handle| Self { data: data.to_owned(), directory_handle, lock: None }))
     }
 
-    /// Creates what is missing of the way to the directory, and locks it.
+    /// Creates `member/` and any missing parent directories, and locks it.
     pub fn create(data: &Path) -> Result<Self, DirectoryError> {
         Self::find(data)?;
-        // No directory can be created with a trailing `.`.
+        // Normalize the path, because `mkdir` fails for a path that ends in `.`.
         let path: PathBuf = data.components().collect();
         for (directory, parent) in
-            Vec::from_iter(path.ancestors().filter_map(|it| Some((it, it.parent()?)))).into_iter().rev()
+            Vec::from_iter(path.ancestors().filter_map(|ancestor| Some((ancestor, ancestor.parent()?))))
+                .into_iter()
+                .rev()
         {
             let mode = Mode::from_raw_mode(if directory == path { 0o700 } else { 0o777 });
             let created = retry_on_shortage(|| GuardedPath::new(directory)?.create_directory(mode));
             if !directory.is_dir() {
                 created.map_err(unusable(directory, "make"))?;
             }
-            // An earlier attempt may have ended before this sync. A parent without read permission cannot be synced.
+            // Sync the parent even if the directory existed, because an earlier process may have exited before this
+            // sync. A parent without read permission cannot be opened, and is skipped.
             retry_on_shortage(|| DirectoryHandle::open(&Path::new(".").join(parent)))
                 .map_or(Ok(()), |parent| parent.sync())?;
         }
@@ -94,17 +101,18 @@ impl MemberDirectory {
     }
 
     pub fn contents(&self) -> Result<Found, DirectoryError> {
-        if self.directory_handle.has(COMMITTED)? {
+        if self.directory_handle.contains(COMMITTED)? {
             return Ok(Found::Disk);
         }
         let has_disk = match self.disk()? {
-            Some(disk) => disk.has(IDENTITY)? || disk.has(super::metadata::COPIES[0])? || has_journal(&disk)?,
+            Some(disk) => disk.contains(IDENTITY)? || disk.contains(super::metadata::COPIES[0])? || has_journal(&disk)?,
             None => false,
         };
-        // A backup replaces the files of etcd, of which the WAL goes last.
+        // A restored backup replaces the files of etcd, whose WAL is moved away last. So a backup takes precedence over
+        // a remaining WAL.
         let other = if self.has_etcd_database()? {
             Found::Etcd
-        } else if self.directory_handle.has(BACKUP)? {
+        } else if self.directory_handle.contains(BACKUP)? {
             Found::Backup
         } else if !self.directory_handle.names_in(ETCD_WAL)?.is_empty() {
             Found::Etcd
@@ -133,9 +141,9 @@ impl MemberDirectory {
     /// Takes the lock, and finishes an installation that was interrupted after its commit.
     pub(super) fn lock(mut self, timeout: Duration) -> Result<Self, DirectoryError> {
         let lock =
-            self.directory_handle.attempt("open", LOCK, |place| match place.open(OFlags::RDWR | OFlags::CREATE) {
+            self.directory_handle.with_entry("open", LOCK, |path| match path.open(OFlags::RDWR | OFlags::CREATE) {
                 // On a read-only file system a member can still start, and waits until it can write.
-                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => place.open(OFlags::RDONLY),
+                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => path.open(OFlags::RDONLY),
                 result => result,
             })?;
         lock_file(&self.data, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
@@ -146,23 +154,24 @@ impl MemberDirectory {
         self.lock = Some(lock);
         // The last process may have been killed between a rename and its sync.
         self.directory_handle.sync()?;
-        if self.directory_handle.has(COMMITTED)? {
+        if self.directory_handle.contains(COMMITTED)? {
             self.finish_installation()?;
         }
         Ok(self)
     }
 
-    /// Keeps writers out, and changes nothing. Every writer creates the lock file first.
+    /// Takes a shared lock, which excludes writers, without modifying the directory. If there is no lock file, there is
+    /// no writer either, because every writer creates that file first.
     pub(super) fn lock_to_read(mut self) -> Result<Self, DirectoryError> {
-        if self.directory_handle.has(LOCK)? {
+        if self.directory_handle.contains(LOCK)? {
             let lock =
-                self.lock.insert(self.directory_handle.attempt("open", LOCK, |place| place.open(OFlags::RDONLY))?);
+                self.lock.insert(self.directory_handle.with_entry("open", LOCK, |path| path.open(OFlags::RDONLY))?);
             lock_file(&self.data, lock, FlockOperation::NonBlockingLockShared, super::LOCK_TIMEOUT)?;
         }
         Ok(self)
     }
 
-    /// A new disk without a journal. It counts for nothing until [`MemberDirectory::commit`].
+    /// Creates a new disk without a journal, under a temporary name. It is ignored until [`MemberDirectory::commit`].
     pub(crate) fn begin_installation(&self, metadata: &Metadata) -> Result<DirectoryHandle, DirectoryError> {
         self.directory_handle.remove_tree(UNFINISHED)?;
         let disk = self.directory_handle.create_child(UNFINISHED)?;
@@ -171,6 +180,7 @@ impl MemberDirectory {
         disk.create_child(LOG).and(disk.create_child(SNAPSHOTS)).and(Ok(disk))
     }
 
+    /// Commits the new disk with an atomic rename, and then replaces the previous contents with it.
     pub(crate) fn commit(&self) -> Result<(), DirectoryError> {
         self.directory_handle.rename_durably(UNFINISHED, COMMITTED)?;
         self.finish_installation()
@@ -184,24 +194,27 @@ impl MemberDirectory {
         self.directory_handle.rename_durably(COMMITTED, DISK)
     }
 
-    /// Keeps the files of etcd under other names, and keeps etcd from starting. With its WAL, it does not start empty.
+    /// Renames the files of etcd, and prevents etcd from starting. The WAL is renamed last: as long as it exists, etcd
+    /// does not start as a new, empty member.
     pub fn set_etcd_aside(&self) -> Result<(), DirectoryError> {
         if self.has_etcd_database()? {
             self.set_aside(ETCD_SNAP, "etcd-snap")?;
         }
-        self.keep_etcd_out()?;
+        self.block_etcd_startup()?;
         self.set_aside(ETCD_WAL, "etcd-wal")
     }
 
-    pub(super) fn keep_etcd_out(&self) -> Result<(), DirectoryError> {
+    pub(super) fn block_etcd_startup(&self) -> Result<(), DirectoryError> {
         self.directory_handle.create_child(ETCD_SNAP)?.create_child(ETCD_DATABASE).map(drop)
     }
 
+    /// Renames the entry `name`, if it exists, to the first unused name of the form `{label}.old.N`.
     fn set_aside(&self, name: &str, label: &str) -> Result<(), DirectoryError> {
         let names = self.directory_handle.names_in(".")?;
-        if names.iter().any(|found| found == name) {
-            let kept = (1..).map(|number: u64| format!("{label}.old.{number}")).find(|kept| !names.contains(kept));
-            self.directory_handle.rename_durably(name, &kept.expect("some number is free"))?;
+        if names.iter().any(|entry| entry == name) {
+            let new_name =
+                (1..).map(|number: u64| format!("{label}.old.{number}")).find(|new_name| !names.contains(new_name));
+            self.directory_handle.rename_durably(name, &new_name.expect("some number is free"))?;
         }
         Ok(())
     }

@@ -10,7 +10,8 @@ use std::{
 };
 
 pub(super) const COPIES: [&str; 2] = ["metadata", "metadata.copy"];
-/// Names the cluster that `ios recover resume` has dismissed. That command takes no lock, so it has its own file.
+/// The file that names the cluster whose quarantine `ios recover resume` has lifted. It is separate from the metadata
+/// because that command takes no lock.
 const RESUMED: &str = "resumed";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,29 +32,29 @@ impl DirectoryHandle {
         outdated.map(|(name, _)| name).try_for_each(|name| self.replace(name, &metadata.encode()))
     }
 
-    /// Returns the quarantine that this lifts, if there is one.
+    /// Requests that the member leaves its quarantine. Returns that quarantine, if there is one.
     pub(super) fn request_resume(&self) -> Result<Option<Quarantine>, DirectoryError> {
         let metadata = self.metadata();
-        cause_of(&metadata).map_or(Ok(()), |cluster| self.replace(RESUMED, cluster.as_bytes()))?;
+        quarantine_cause(&metadata).map_or(Ok(()), |cluster| self.replace(RESUMED, cluster.as_bytes()))?;
         Ok(metadata.quarantine)
     }
 
     pub(crate) fn resume_if_requested(&self, metadata: &mut Metadata) {
-        if cause_of(metadata).is_some_and(|cluster| self.read_text(RESUMED).is_ok_and(|text| text == cluster)) {
+        if quarantine_cause(metadata).is_some_and(|cluster| self.read_text(RESUMED).is_ok_and(|text| text == cluster)) {
             metadata.resume();
         }
     }
 }
 
-/// The id of the cluster that has caused the quarantine.
-fn cause_of(metadata: &Metadata) -> Option<String> {
+/// The id of the cluster that has caused the quarantine, formatted as in the file [`RESUMED`].
+fn quarantine_cause(metadata: &Metadata) -> Option<String> {
     let (Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) = metadata.quarantine.as_ref()? else {
         return None;
     };
     Some(format!("{:x}\n", other.cluster?.0))
 }
 
-/// Stores the metadata of a running member, on a thread of its own. Dropping it waits for the last write.
+/// Stores the metadata of a running member on a separate thread. Dropping the writer waits for the last write.
 #[derive(Debug)]
 pub(crate) struct MetadataWriter(Option<(Sender<Metadata>, JoinHandle<()>)>);
 

@@ -1,12 +1,12 @@
-//! The *disk* of a member: the directory `member/ios/` of its data directory. [`member`] has the directory around it.
+//! The *disk* of a member: the directory `member/ios/` in its data directory. [`member`] manages the parent directory.
 //!
 //! ```text
 //! identity                  which node, disk and cluster this is, in several copies
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! metadata, metadata.copy   the token, the addresses of the members, and a quarantine
-//! space                     the most disk space that the member has found at a start
-//! for-tests                 empty; only such a member may fail calls on purpose
-//! events                    what has happened to the member, for `ios events`
+//! space                     the most disk space that the member has measured at any startup
+//! for-tests                 empty; only a member with this file may inject faults into calls
+//! events                    the history of the member, for `ios events`
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
@@ -86,7 +86,7 @@ pub enum DirectoryError {
     OfEtcd(PathBuf),
     #[error("{0} holds the data of Ios in `ios`, and beside it that of etcd or a backup. Move one of them away")]
     Mixed(PathBuf),
-    #[error("data directory {0} has the layout of an earlier version of Ios. {advice}", advice = migration(.0))]
+    #[error("data directory {0} has the layout of an earlier version of Ios. {advice}", advice = migration_instructions(.0))]
     OldLayout(PathBuf),
     #[error(
         "data directory {path} is in use by another process{}, and two processes on one directory would corrupt it. \
@@ -114,7 +114,8 @@ pub enum DirectoryError {
     },
 }
 
-fn migration(data: &Path) -> String {
+/// Instructions for migrating a data directory that has the layout of an earlier version.
+fn migration_instructions(data: &Path) -> String {
     if data.join("DISPLACED").exists() || !fs::read(data.join(IDENTITY)).is_ok_and(|image| identity_of(&image).is_ok())
     {
         return "Save its keys with `ios export` of that version. Then move the directory away, and use `ios import`"
@@ -130,7 +131,7 @@ fn migration(data: &Path) -> String {
     )
 }
 
-/// Advice for an error at `path`, if there is any.
+/// A hint on how to resolve an error at `path`, if there is one.
 fn hint_for(path: &Path, error: &io::Error) -> Option<String> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
@@ -153,16 +154,18 @@ impl Directory {
         data.join(member::MEMBER).join(member::BACKUP)
     }
 
-    /// Takes no lock, so the member may be running.
+    /// Determines what the data directory holds. This takes no lock, so the member may be running.
     pub fn inspect(data: &Path) -> Result<Found, DirectoryError> {
         MemberDirectory::find(data)?.map_or(Ok(Found::Nothing), |member| member.contents())
     }
 
     /// Opens and locks the disk in `data`.
     pub fn open(data: &Path) -> Result<Self, DirectoryError> {
-        let directory = Self::of(data, with_disk(data)?.lock(LOCK_TIMEOUT)?, Access::READ_OK | Access::WRITE_OK)?;
-        // A copy may lack empty directories. This also syncs what a process has renamed just before it was killed.
-        directory.member.keep_etcd_out()?;
+        let directory =
+            Self::open_checked(data, find_with_disk(data)?.lock(LOCK_TIMEOUT)?, Access::READ_OK | Access::WRITE_OK)?;
+        // A copy of a data directory may lack its empty directories, so create them. This also syncs any rename that a
+        // previous process made just before it was killed.
+        directory.member.block_etcd_startup()?;
         directory
             .directory_handle
             .create_child(LOG)
@@ -170,19 +173,20 @@ impl Directory {
             .and(Ok(directory))
     }
 
-    /// Opens a disk without changing it, even on a read-only file system. Its member cannot run meanwhile.
+    /// Opens a disk without changing it, even on a read-only file system. The member cannot start while it is open.
     pub fn open_to_read(data: &Path) -> Result<Self, DirectoryError> {
-        Self::of(data, with_disk(data)?.lock_to_read()?, Access::READ_OK)
+        Self::open_checked(data, find_with_disk(data)?.lock_to_read()?, Access::READ_OK)
     }
 
-    /// Checks permissions and links up front, because the journal would treat a file that it may not open as damaged.
-    fn of(data: &Path, member: MemberDirectory, access: Access) -> Result<Self, DirectoryError> {
+    /// Opens the disk in `member`. Permissions and links are checked up front, because the journal would treat a file
+    /// that it is not allowed to open as corrupted.
+    fn open_checked(data: &Path, member: MemberDirectory, access: Access) -> Result<Self, DirectoryError> {
         let directory_handle = member.disk()?.ok_or_else(|| DirectoryError::Blank(data.to_owned()))?;
         let check = |name: &str, access| {
-            directory_handle.attempt("open", name, |place| {
+            directory_handle.with_entry("open", name, |path| {
                 match accessat(CWD, directory_handle.path.join(name), access, AtFlags::EACCESS) {
                     Err(error @ Errno::ACCESS) => Err(error.into()),
-                    _ => place.check(),
+                    _ => path.check(),
                 }
             })
         };
@@ -203,7 +207,7 @@ impl Directory {
 
     /// Lifts a quarantine that is stored in the metadata, and returns it. The member may be running.
     pub fn resume(data: &Path) -> Result<Option<Quarantine>, DirectoryError> {
-        Self::of(data, with_disk(data)?, Access::READ_OK)?.directory_handle.request_resume()
+        Self::open_checked(data, find_with_disk(data)?, Access::READ_OK)?.directory_handle.request_resume()
     }
 
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
@@ -227,7 +231,7 @@ impl Directory {
         copies.into_iter().flatten().find(is_usable).unwrap_or_else(|| configured.clone())
     }
 
-    /// Writes the file `genesis` anew, if it is missing or damaged.
+    /// Rewrites the file `genesis` if it is missing or corrupted.
     pub(crate) fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             Ok(())
@@ -236,7 +240,7 @@ impl Directory {
         }
     }
 
-    /// The damaged files beside the journal. The next start rewrites them, as it does missing ones.
+    /// The corrupted files that are not part of the journal. The next startup rewrites them, as it does missing ones.
     pub fn corrupted_files(&self, identity: &Identity) -> Vec<&'static str> {
         let has_genesis = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
         let copies =
@@ -256,12 +260,12 @@ impl Directory {
         identity_of(&MemberDirectory::find(data).ok()??.disk().ok()??.read(IDENTITY).ok()?).ok()
     }
 
-    /// Whether the disk has joined a running cluster, and has had no vote yet.
+    /// Whether this replica has joined a running cluster, and has not been a voter yet.
     pub fn is_joining(data: &Path) -> bool {
         Self::peek_identity(data).is_some_and(|identity| identity.awaits_vote())
     }
 
-    /// Marks the disk for good. A disk that replaces it, as in a restore, has no mark.
+    /// Permanently marks the disk as used for tests. A disk that replaces it, for example in a restore, is not marked.
     pub fn mark_for_tests(&self) -> Result<(), DirectoryError> {
         self.directory_handle.replace(FOR_TESTS, b"")
     }
@@ -290,7 +294,7 @@ impl Directory {
         &self.directory_handle.path
     }
 
-    /// When the journal was last written, as far as the file system tells.
+    /// When the journal was last written, according to the modification times of its segments.
     pub(crate) fn last_write(&self) -> UnixTime {
         let names = names_in(&self.directory_handle, LOG).unwrap_or_default();
         let files = names.iter().filter_map(|name| self.directory_handle.stat(parse_file_name(LOG, name)?).ok());
@@ -304,7 +308,8 @@ impl Directory {
     }
 }
 
-fn with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
+/// Opens `member/` in `data`, and fails unless it holds a disk.
+fn find_with_disk(data: &Path) -> Result<MemberDirectory, DirectoryError> {
     let path = data.to_owned();
     let member = MemberDirectory::find(data)?;
     match (member.as_ref().map(MemberDirectory::contents).transpose()?, member) {
@@ -410,7 +415,7 @@ impl ReadDisk for Directory {
         let mut bytes = vec![0; length];
         let mut filled = 0;
         while filled < length {
-            // A lack of memory must not be mistaken for damaged data.
+            // A lack of memory must not be mistaken for corrupted data.
             match retry_on_shortage(|| file.read_at(&mut bytes[filled..], offset + filled as u64)) {
                 Ok(0) => break,
                 Ok(read) => filled += read,

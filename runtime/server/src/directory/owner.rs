@@ -1,7 +1,8 @@
 //! The user to whom a data directory belongs.
 //!
 //! Files get owner-only permissions, so a service that runs as another user cannot open files that root has left in the
-//! data directory. Therefore root hands each file that it creates over to the owner: see [`super::GuardedPath`].
+//! data directory. Therefore root transfers each file that it creates to the directory's owner: see
+//! [`super::GuardedPath`].
 
 use super::IDENTITY;
 use rustix::{
@@ -24,7 +25,8 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of `directory`, if this process runs as root and its files there would be of no use to that user.
+    /// The owner of `directory`, if this process runs as root and the files that it creates there would not belong to
+    /// that owner.
     pub fn to_preserve_as_root(directory: &Path) -> Option<Self> {
         let owner = Self::unless_root(&stat(directory).ok()?).filter(|_| geteuid().is_root())?;
         (!owner.owns_new_files(directory)).then_some(owner)
@@ -38,7 +40,7 @@ impl Owner {
         (!owner.owns_new_files(data)).then_some(owner)
     }
 
-    /// The user to whom root hands over new files in a data directory.
+    /// The user to whom root transfers new files in a data directory.
     pub(super) fn of_data(directory: &File) -> io::Result<Option<Self>> {
         // The top directory of a volume may belong to root, while the files in it belong to the service.
         let identity = statat(directory, IDENTITY, AtFlags::SYMLINK_NOFOLLOW).ok();
@@ -64,7 +66,8 @@ impl Owner {
     }
 }
 
-/// Such a file leaves no trace after a crash. Not every file system has them.
+/// Creates a temporary file without a name, which leaves no trace after a crash. Returns `None` if the file system does
+/// not support that.
 fn unnamed_file(_directory: &Path) -> Option<File> {
     #[cfg(target_os = "linux")]
     {

@@ -1,22 +1,24 @@
-//! How much disk space a member may plan with.
+//! Measures how much disk space a member can count on.
 //!
-//! That is the size of its files plus the free space, at the start at which this sum was largest. The quota and the
-//! history of the whole cluster follow it, so they must not shrink because another program fills one disk for a while.
+//! That is the size of its files plus the free space, at the startup at which this sum was largest. The maximum is used
+//! because the quota and the length of the history of the whole cluster depend on this value, and they must not shrink
+//! when another program temporarily fills one disk.
 
 use super::{Directory, DirectoryError, SPACE, unusable};
 use iosdb_core::ReadDisk;
 use std::io;
 
 impl Directory {
-    /// The space in bytes, which is recorded for later starts. `None` if the file system reports no size.
+    /// Returns the space in bytes, and records it for later startups. Returns `None` if the file system reports no
+    /// size.
     pub fn measure_space(&mut self) -> Result<Option<u64>, DirectoryError> {
-        let system = rustix::fs::fstatvfs(self.directory_handle.handle()).map_err(io::Error::from);
-        let system = system.map_err(unusable(&self.directory_handle.path, "measure"))?;
-        if system.f_blocks == 0 {
+        let stats = rustix::fs::fstatvfs(self.directory_handle.handle()).map_err(io::Error::from);
+        let stats = stats.map_err(unusable(&self.directory_handle.path, "measure"))?;
+        if stats.f_blocks == 0 {
             return Ok(None);
         }
         let files = self.files().map_err(io::Error::other).map_err(unusable(&self.directory_handle.path, "list"))?;
-        let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
+        let [free, total] = [stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize));
         let current = files.iter().fold(free, |sum, (_, bytes)| sum.saturating_add(*bytes));
 
         let recorded = self.directory_handle.read_text(SPACE).ok().and_then(|text| text.trim().parse().ok());
@@ -25,7 +27,8 @@ impl Directory {
             && let Err(error) = self.directory_handle.replace(SPACE, format!("{space}\n").as_bytes())
         {
             tracing::warn!("the next start measures the disk space anew: {error}");
-            // A volume that has no room for this file says nothing about the member's usual space.
+            // If the volume is too full even for this file, its free space says nothing about the member's usual space.
+            // So without a recorded value, use the size of the volume.
             return Ok(Some(if recorded.is_none() { round_down(total) } else { space }));
         }
         Ok(Some(space))

@@ -52,7 +52,7 @@ fn only_empty_directories_are_formatted_and_only_formatted_ones_opened() {
 }
 
 #[test]
-fn no_data_is_taken_for_an_empty_directory() {
+fn a_directory_with_data_is_never_mistaken_for_an_empty_one() {
     for (files, reason) in [
         (&["member/ios/log/00000001.seg"][..], "holds a member's data"),
         (&["member/ios/identity"], "holds a member's data"),

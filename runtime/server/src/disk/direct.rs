@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::FileId;
 use std::{fs::File, io, os::unix::fs::FileExt};
 
-/// Alignment of offsets, lengths and memory. A device with larger blocks refuses the first read.
+/// Alignment of offsets, lengths and memory. On a device with larger blocks, the first read fails.
 const BLOCK_BYTES: usize = 4096;
 
 #[cfg(target_os = "linux")]
@@ -19,12 +19,12 @@ fn open(_: &DirectoryHandle, _: FileId) -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "O_DIRECT is only used on Linux"))
 }
 
-/// Waits until the device has answered a read.
+/// Reads the first block of a file from the device, and so blocks until the device has responded.
 pub(super) fn read_first_block(directory_handle: &DirectoryHandle, id: FileId) -> io::Result<()> {
     open(directory_handle, id)?.read_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0).map(drop)
 }
 
-/// Reads past the page cache. The result is shorter than `length` only at the end of the file.
+/// Reads without the page cache. The result is shorter than `length` only at the end of the file.
 #[cfg(target_os = "linux")]
 pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
@@ -39,7 +39,7 @@ pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes>
     }
 }
 
-/// Other systems may answer from their cache.
+/// On other systems, the read may be served from the cache.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     read_blocks(file, offset, length)

@@ -74,7 +74,8 @@ impl DiskHealth {
         match id {
             FileId::Identity => false,
             FileId::Snapshot(_) => true,
-            // At most one file follows the segment that is being written.
+            // At most one segment exists after the one that is being written. So if segment `number + 2` exists, this
+            // segment is finished.
             FileId::Segment(number) => {
                 number < state.written_segment
                     || state.expected_files.contains(&FileId::Segment(number.saturating_add(2)))
@@ -111,7 +112,7 @@ impl DiskHealth {
 
 impl HealthState {
     fn storage(&self, now: Time) -> Storage {
-        let full = self.full_at.filter(|at| now.since(*at) < FULL_REPORT_DURATION).map(|_| Storage::Full);
+        let full = self.full_at.filter(|full_at| now.since(*full_at) < FULL_REPORT_DURATION).map(|_| Storage::Full);
         self.block_reason.as_ref().or(self.retry_causes.values().next()).cloned().or(full).unwrap_or_default()
     }
 }

@@ -7,7 +7,7 @@
 //! on a slow disk the two extra syncs would delay a group commit for so long that clients abandon their leases.
 //!
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
-//! operations stay in order. Only the scrubber's reads keep no order: they have the last worker to themselves.
+//! operations stay in order. The exception is the scrubber's reads, which need no order and run on the fourth worker.
 //!
 //! Some errors are transient, such as a read-only file system or a lack of file descriptors. A worker retries such an
 //! operation until it succeeds. To the node this looks like a slow disk: the node acknowledges nothing meanwhile,
@@ -83,7 +83,7 @@ enum WorkerKind {
 }
 
 struct Worker {
-    /// The worker's job queue. Setting it to `None` ends the worker.
+    /// The worker's job queue. Setting it to `None` makes the worker exit.
     jobs: Option<Sender<Job>>,
     thread: Option<JoinHandle<()>>,
     /// When the worker's current operation began, as seen by the event loop.
@@ -105,7 +105,7 @@ impl Disk {
         let files = Files::in_directory(directory.directory_handle().clone(), persistence, existing_files);
         let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
         let mut scrub = worker("disk-scrub")?;
-        // It writes nothing, so a shutdown need not wait for it.
+        // The scrub worker writes nothing, so a shutdown need not wait for its thread.
         scrub.thread = None;
         let help = "Time to write and sync a group commit of log records. Every write waits for it";
         let sync_duration = registry.declare("ios_disk_sync_duration_seconds", help, duration_histogram());
@@ -221,7 +221,7 @@ impl Worker {
                 let started_at = clock.now();
                 let Some(result) = perform_until_accepted(&files, &action, &queue, &mut backlog) else { return };
                 let duration = matches!(action, DiskAction::Write { .. }).then(|| clock.now().since(started_at));
-                // The event loop may have ended.
+                // Delivery fails if the event loop has exited.
                 let delivered = completion_sender.send((op, result, duration)).is_ok() && waker.wake().is_ok();
                 if !delivered {
                     return;
@@ -233,7 +233,7 @@ impl Worker {
 }
 
 /// Retries an operation until the operating system accepts it. Further jobs are collected in `backlog` meanwhile.
-/// Returns `None` if the job queue was closed, which ends the worker.
+/// Returns `None` if the job queue was closed, which makes the worker exit.
 fn perform_until_accepted(
     files: &Files,
     action: &DiskAction,
@@ -271,8 +271,8 @@ mod tests {
 
     const SEGMENT: FileId = FileId::Segment(1);
 
-    fn write(at: u64, text: &'static [u8]) -> DiskAction {
-        DiskAction::Write { file: SEGMENT, writes: vec![(at, Bytes::from_static(text))] }
+    fn write(offset: u64, text: &'static [u8]) -> DiskAction {
+        DiskAction::Write { file: SEGMENT, writes: vec![(offset, Bytes::from_static(text))] }
     }
 
     struct Fixture {

@@ -33,7 +33,8 @@ impl Persistence {
         }
     }
 
-    /// Makes the names in a directory durable. A file system that cannot sync a directory is synced whole.
+    /// Makes the entries of a directory durable. If the file system cannot sync a directory, the whole file system is
+    /// synced instead.
     pub(super) fn sync_directory(self, directory: &File) -> io::Result<()> {
         match self.sync_with_length(directory) {
             #[cfg(target_os = "linux")]

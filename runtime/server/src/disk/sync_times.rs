@@ -1,7 +1,7 @@
 //! The 99th percentile of the duration of recent group commits. A group commit is one write and one sync of all the
 //! journal records that have gathered.
 
-use crate::{conditions::SLOW_SYNC, recent::Recent};
+use crate::{conditions::SLOW_SYNC, recent::RecentSamples};
 use iosdb_core::{Nanos, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
@@ -26,7 +26,7 @@ pub struct SyncTimes {
     was_slow: bool,
     /// When [`SyncTimes::expire`] last saw a slow group commit.
     last_slow_at: Time,
-    pub(crate) recent: Recent<31>,
+    pub(crate) recent: RecentSamples<31>,
 }
 
 impl SyncTimes {

@@ -1,5 +1,5 @@
-//! Connects [surveys](crate::cluster_query) to the node, to the peer links and to the client connections. In a survey, this
-//! member asks all members a question and combines their answers, as for `ios top`.
+//! Connects [cluster-wide queries](crate::cluster_query) to the node, to the peer links and to the client connections.
+//! In such a query, this member sends a request to all members and combines their replies, for example for `ios top`.
 
 use super::EventLoop;
 use crate::{
@@ -18,22 +18,22 @@ use iosdb_core::{
 };
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
-/// The maximum number of questions that wait for this member's worker threads. Further questions get no answer.
+/// The maximum number of queries that wait for this member's worker threads. Further queries get no reply.
 const QUERIES_MAX: usize = 32;
 
-/// A survey question that this member has received, but not answered yet.
+/// A cluster-wide query that this member has received, but not replied to yet.
 pub(super) struct PendingQuery {
     from: NodeId,
     number: u64,
     topic: Topic,
     caller: Caller,
     connections: Vec<ConnectionStatus>,
-    /// Receives a list of connections from each worker that was asked. The channel closes after the last list.
+    /// Receives a list of connections from each worker that was queried. The channel closes after the last list.
     lists: Receiver<Vec<ConnectionStatus>>,
 }
 
 impl PendingQuery {
-    /// Collects the connection lists that workers have sent. Returns whether every worker that was asked has answered.
+    /// Collects the connection lists that workers have sent. Returns whether every queried worker has replied.
     fn collect_lists(&mut self) -> bool {
         loop {
             match self.lists.try_recv() {
@@ -44,6 +44,7 @@ impl PendingQuery {
     }
 }
 
+/// Whether a request changes the replicas of the cluster or the reservations for new members.
 fn changes_disks(body: &Body) -> bool {
     let request = match body {
         Body::Admin(request) => request,
@@ -55,7 +56,7 @@ fn changes_disks(body: &Body) -> bool {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Passes an input to the node, the surveys or the relays.
+    /// Passes an input to the node, unless it belongs to a cluster-wide query or a relayed request.
     #[inline]
     pub(super) fn feed(&mut self, input: Input) {
         let now = self.clock.tick();
@@ -91,9 +92,9 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Passes a survey request to the node, only so that the node checks the client's rights. If the client has them,
-    /// the node responds with `ClientResponse::ClusterQuery`. This function drops that response and queues the survey. The
-    /// client gets its real answer when the survey ends.
+    /// Passes the request for a cluster-wide query to the node, only so that the node checks the client's permissions.
+    /// If the client has them, the node responds with `ClientResponse::ClusterQuery`. This function drops that response
+    /// and queues the query. The client gets its real response when the query finishes.
     #[cold]
     fn admit_cluster_query(&mut self, now: Time, cluster_query: ClusterQueryRequest) {
         let ClusterQueryRequest { connection, tag, topic, caller } = cluster_query.clone();
@@ -102,7 +103,7 @@ impl<S: Service> EventLoop<S> {
         let first_new = out.len();
         self.node.step(now, Input::Client { connection, request }, out);
         let is_admission =
-            |it: &mut Output| matches!(it, Output::Reply { response: ClientResponse::ClusterQuery { .. }, .. });
+            |output: &mut Output| matches!(output, Output::Reply { response: ClientResponse::ClusterQuery { .. }, .. });
         if out.extract_if(first_new.., is_admission).count() > 0 && !self.cluster_queries.push(cluster_query) {
             let response = ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection: Rejection::OVERLOADED };
             out.push(Output::Reply { connection, response });
@@ -113,20 +114,20 @@ impl<S: Service> EventLoop<S> {
         !self.pending_queries.is_empty() || self.cluster_queries.deadline().is_some() || self.overview.is_due(now)
     }
 
-    /// Starts, answers and finishes the due surveys. The resulting messages and responses are appended to the node's
-    /// outputs.
+    /// Starts, replies to and finishes the cluster-wide queries that are due. The resulting messages and responses are
+    /// appended to the node's outputs.
     pub(super) fn advance_cluster_queries(&mut self, now: Time) {
         if self.overview.is_due(now) {
             self.overview.start(now, self.node.latencies(), self.host_info.usage_sampler.resident_bytes());
             self.cluster_queries.push_overview();
         }
-        let me = self.node.id();
+        let own_id = self.node.id();
         let members = self.node.configuration().members().to_vec();
         if let Some((number, ClusterQueryRequest { topic, caller, .. })) =
             self.cluster_queries.start(now, &members, self.node.status().timeout)
         {
             for member in members {
-                if member == me || self.node.is_linked(member) {
+                if member == own_id || self.node.is_linked(member) {
                     self.send_cluster_query(
                         member,
                         ClusterQueryMessage::Query { number, topic, caller: caller.clone() },
@@ -136,16 +137,17 @@ impl<S: Service> EventLoop<S> {
                 }
             }
         }
-        while let Some(question) = self.pending_queries.pop_front_if(PendingQuery::collect_lists) {
-            let PendingQuery { from, number, .. } = question;
-            let caller = question.caller.borrowed();
-            let may_respond = match question.topic {
+        while let Some(query) = self.pending_queries.pop_front_if(PendingQuery::collect_lists) {
+            let PendingQuery { from, number, .. } = query;
+            let caller = query.caller.borrowed();
+            let may_respond = match query.topic {
                 Topic::Overview => true,
-                // The asking member may have a new disk, on which authentication is still off.
+                // Check the permission here too, because the querying member may have a new data directory, in which
+                // authentication is still off.
                 Topic::Events => self.node.service().authorize(caller, Action::Use(ClusterPermission::Monitor)).is_ok(),
                 Topic::Top | Topic::Clients => self.node.knows_permissions_of(caller),
             };
-            let part = may_respond.then(|| self.respond_to_cluster_query(now, question));
+            let part = may_respond.then(|| self.respond_to_cluster_query(now, query));
             self.send_cluster_query(from, ClusterQueryMessage::QueryReply { number, part });
         }
         while let Some((request, parts)) = self.cluster_queries.take_finished(now) {
@@ -153,7 +155,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Measures the round trips for `ios quorum`. The node's own measurements are maxima, and most are the leader's.
+    /// Pings all linked peers to measure the round-trip times for `ios quorum`. The node's own measurements are not
+    /// suitable, because they are maxima, and only the leader takes most of them.
     pub(super) fn ping_peers(&mut self, now: Time) {
         let others = self.node.configuration().quorums().members().without(self.node.id());
         let linked: NodeSet = others.iter().filter(|id| self.node.is_linked(*id)).collect();
@@ -175,7 +178,7 @@ impl<S: Service> EventLoop<S> {
     fn receive_cluster_query(&mut self, from: NodeId, message: ClusterQueryMessage) {
         match message {
             ClusterQueryMessage::Query { .. } if self.pending_queries.len() == QUERIES_MAX => {}
-            // The links handle these.
+            // The peer links handle these messages themselves.
             ClusterQueryMessage::Handshake(_)
             | ClusterQueryMessage::MembershipRequest
             | ClusterQueryMessage::Membership(_)
@@ -189,9 +192,9 @@ impl<S: Service> EventLoop<S> {
                 }
                 self.pending_queries.push_back(PendingQuery { from, number, topic, caller, connections, lists });
             }
-            ClusterQueryMessage::Ping(sent) => self.send_cluster_query(from, ClusterQueryMessage::Pong(sent)),
-            ClusterQueryMessage::Pong(sent) => {
-                self.round_trips.entry(from).or_default().record(self.clock.now().since(sent))
+            ClusterQueryMessage::Ping(sent_at) => self.send_cluster_query(from, ClusterQueryMessage::Pong(sent_at)),
+            ClusterQueryMessage::Pong(sent_at) => {
+                self.round_trips.entry(from).or_default().record(self.clock.now().since(sent_at))
             }
             ClusterQueryMessage::Request { number, caller, request } => {
                 self.serve_relayed(from, number, caller, request)
@@ -205,17 +208,18 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// This member's answer to a survey.
-    fn respond_to_cluster_query(&mut self, now: Time, question: PendingQuery) -> Vec<u8> {
+    /// This member's reply to a cluster-wide query.
+    fn respond_to_cluster_query(&mut self, now: Time, query: PendingQuery) -> Vec<u8> {
         let service = self.node.service();
-        let caller = question.caller.borrowed();
-        // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
+        let caller = query.caller.borrowed();
+        // With thousands of adjacent permissions, a single check takes milliseconds. So the work is limited, and the
+        // keys that could not be checked within the limit stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
-        let may = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();
-        let viewer = Viewer::new(caller, &may, self.meter.vocabulary);
-        match question.topic {
+        let is_allowed = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();
+        let viewer = Viewer::new(caller, &is_allowed, self.meter.vocabulary);
+        match query.topic {
             Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
-            Topic::Clients => usage::connections::part(question.connections, self.node.watches(), &viewer),
+            Topic::Clients => usage::connections::part(query.connections, self.node.watches(), &viewer),
             Topic::Events => self.event_log.part(),
             Topic::Overview => self.overview.part(self.report(now)),
         }

@@ -17,19 +17,26 @@ use std::io;
 
 pub(crate) struct GateDriver {
     pub(super) gate: Gate,
-    /// What the writer and the node have been given.
+    /// The metadata that was last passed to the writer and to the node.
     published: Option<Metadata>,
     writer: MetadataWriter,
     directory_handle: DirectoryHandle,
-    /// The problem whose way back was logged last.
-    advised: Option<&'static str>,
+    /// The name of the condition whose recovery procedure was logged last.
+    logged_condition: Option<&'static str>,
     is_joining: bool,
 }
 
 impl GateDriver {
     pub(crate) fn start(directory_handle: DirectoryHandle, metadata: Metadata, is_joining: bool) -> io::Result<Self> {
         let writer = MetadataWriter::start(directory_handle.clone())?;
-        Ok(Self { gate: Gate::new(metadata), published: None, writer, directory_handle, advised: None, is_joining })
+        Ok(Self {
+            gate: Gate::new(metadata),
+            published: None,
+            writer,
+            directory_handle,
+            logged_condition: None,
+            is_joining,
+        })
     }
 }
 
@@ -48,27 +55,31 @@ impl<S: Service> Greeter for (&mut Gate, &Node<S>) {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Called at the start, when the members change, and once a second.
+    /// Lets the gate observe the node, and applies its decisions. Called at startup, when the members change, and once
+    /// a second.
     pub(super) fn update_gate(&mut self, now: Time) {
         let GateDriver { gate, directory_handle, .. } = &mut self.gate;
-        let refuser = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
+        let rejecting_peer = gate.observe(&self.node, UnixTime::from_nanos(unix_ns()));
         directory_handle.resume_if_requested(&mut gate.metadata);
-        self.peers.close_links(now, |peer| Some(peer) == refuser, &mut self.state.inputs);
+        self.peers.close_links(now, |peer| Some(peer) == rejecting_peer, &mut self.state.inputs);
         self.publish_metadata();
         self.log_recovery_procedure();
-        // Only then does a quorum of the new voters hold all earlier entries.
-        let has_begun = self.node.applied() >= self.node.in_force().first;
-        if self.node.votes() && has_begun && std::mem::take(&mut self.gate.is_joining) {
+        // Wait until the first entry of the new configuration is applied, because only then does a quorum of the new
+        // voters hold all earlier entries.
+        let has_applied_first_entry = self.node.applied() >= self.node.in_force().first;
+        if self.node.votes() && has_applied_first_entry && std::mem::take(&mut self.gate.is_joining) {
             tracing::info!("this disk is a voter now, in place of any earlier one, which may be destroyed");
         }
     }
 
+    /// If the metadata has changed, stores it and tells the node about its quarantine.
     pub(super) fn publish_metadata(&mut self) {
         let metadata = &self.gate.gate.metadata;
         if self.gate.published.as_ref() != Some(metadata) {
             self.gate.published = Some(metadata.clone());
             self.gate.writer.store(metadata.clone());
-            // No request that has arrived meanwhile may be served first.
+            // Put the input at the front, so that no request that is already queued is served before the quarantine
+            // takes effect.
             self.state.inputs.push_front(Input::Quarantine(metadata.quarantine.clone()));
             if self.peers.handshakes.probes != metadata.former_peers() {
                 self.peers.handshakes.probes = metadata.former_peers();
@@ -77,7 +88,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Gives up all links while the node is in quarantine.
+    /// Closes all links when the node enters or leaves quarantine. While it is quarantined, no new link is established.
     pub(super) fn follow_quarantine(&mut self, now: Time) {
         let is_isolated = self.node.quarantine().is_some();
         if std::mem::replace(&mut self.peers.handshakes.is_isolated, is_isolated) != is_isolated {
@@ -86,18 +97,24 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Such a member never serves without an operator, who may have nothing but its log.
+    /// Logs the recovery procedure if this member is quarantined or rejected by its peers. Such a member never serves
+    /// until an operator intervenes, and the operator may have nothing but its log.
     fn log_recovery_procedure(&mut self) {
         let Some(overview) = &self.overview.latest else { return };
-        let found = [QUARANTINED, REFUSED].into_iter().find(|condition| condition.describe(&overview.own).is_some());
-        let name = found.map(|condition| condition.name);
-        if std::mem::replace(&mut self.gate.advised, name) == name {
+        let active_condition =
+            [QUARANTINED, REFUSED].into_iter().find(|condition| condition.describe(&overview.own).is_some());
+        let name = active_condition.map(|condition| condition.name);
+        if std::mem::replace(&mut self.gate.logged_condition, name) == name {
             return;
         }
-        for finding in (overview.doctor)(overview).iter().filter(|finding| finding["name"].as_str() == name) {
-            let [what, next_step] = ["what", "next_step"].map(|field| finding[field].as_str().unwrap_or_default());
-            tracing::warn!("this member does not serve: {what}. Next step: {next_step}{}", list_commands(finding));
-            for last_resort in finding["last_resorts"].as_array().into_iter().flatten() {
+        for diagnostic in (overview.doctor)(overview).iter().filter(|diagnostic| diagnostic["name"].as_str() == name) {
+            let [description, next_step] =
+                ["what", "next_step"].map(|field| diagnostic[field].as_str().unwrap_or_default());
+            tracing::warn!(
+                "this member does not serve: {description}. Next step: {next_step}{}",
+                list_commands(diagnostic)
+            );
+            for last_resort in diagnostic["last_resorts"].as_array().into_iter().flatten() {
                 let text = last_resort["text"].as_str().unwrap_or_default();
                 tracing::warn!("last resort, which can lose data: {text}{}", list_commands(last_resort));
             }
@@ -105,7 +122,7 @@ impl<S: Service> EventLoop<S> {
     }
 }
 
-/// The commands of a finding or of a last resort, each in backticks of its own.
+/// The commands of a diagnostic or of a last resort, each enclosed in backticks.
 fn list_commands(step: &serde_json::Value) -> String {
     let commands = step["commands"].as_array().into_iter().flatten().filter_map(|command| command.as_str());
     let commands: Vec<String> = commands.map(|command| format!("`{command}`")).collect();

@@ -7,9 +7,9 @@
 //!   +----------------------------------------- submit disk operations <-- send <-- queue its outputs
 //! ```
 //! The node first gets all inputs that are ready, and is then woken to finish the iteration. So batches grow with load,
-//! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
-//! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
-//! unless there are so many answers that sending them would delay the disk operations.
+//! and an idle node responds at once. Messages to peers are sent before the disk operations begin, so that the peers
+//! write to their disks at the same time as this node. Responses to clients are sent before the disk operations too,
+//! unless there are so many that sending them would delay the disk operations.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
@@ -62,26 +62,28 @@ use std::{
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_ITERATION: usize = 64;
-/// Time budget for the requests of clients in one loop iteration. The others wait for the next, and meanwhile no client
-/// is read. This bounds what a request costs before it reaches a queue of the node.
+/// Time budget for client requests in one loop iteration. The remaining requests wait for the next iteration, and
+/// meanwhile no client is read. This bounds the time spent on requests before they reach a queue of the node.
 const REQUEST_TIME_PER_ITERATION: Nanos = Nanos::millis(10);
 /// The clock is read after this many inputs.
-const INPUTS_PER_READING: usize = 8;
+const INPUTS_PER_CLOCK_READ: usize = 8;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Nanos = Nanos::millis(5);
-/// How long a leader that shuts down waits for its successor. A service manager does not wait for a slow election.
+/// How long a leader that shuts down waits for its successor. It is limited because a service manager would not wait
+/// for a slow election.
 const HANDOVER_TIMEOUT: Nanos = Nanos::secs(8);
-/// After this many bytes of answers, the loop stops feeding the node and sends the answers. One read from a socket
-/// can contain many short requests that have long answers, and the loop learns that a client reads slowly only by
+/// After this many bytes of responses, the loop stops feeding the node and sends the responses. One read from a socket
+/// can contain many short requests that have long responses, and the loop learns that a client reads slowly only by
 /// sending to that client.
 const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
-/// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
-/// answers takes about as long as a sync.
+/// If more connections than this have responses waiting, disk operations are submitted first, because sending that many
+/// responses takes about as long as a sync.
 const DISK_FIRST_CONNECTIONS: usize = 64;
-/// After the watches are counted, the next count waits this long for each. So probes take a small share of the time.
+/// The pause between two counts of the watches, per open watch. Counting visits every watch, so this keeps frequent
+/// probes from taking more than a small share of the time.
 const COUNT_PAUSE_PER_WATCH: Nanos = Nanos::micros(10);
 
-/// Why the event loop ended.
+/// Why the event loop exited.
 #[derive(Debug)]
 pub enum End {
     /// The node was asked to stop, and did so in an orderly way.
@@ -121,10 +123,10 @@ pub(crate) struct EventLoop<S> {
     meter: Meter,
     cluster_queries: ClusterQueries,
     relays: relays::Relays,
-    round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::Recent<5>>,
-    /// Survey questions that this member has received, but not answered yet.
+    round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::RecentSamples<5>>,
+    /// Cluster-wide queries that this member has received, but not replied to yet.
     pending_queries: VecDeque<cluster_queries::PendingQuery>,
-    /// Requests that the node has refused because of overload.
+    /// The number of requests that the node has rejected because of overload.
     overload_rejections: u64,
     state: LoopState,
 }
@@ -147,9 +149,10 @@ pub(crate) struct Resources {
 /// State of one loop iteration. The buffers are kept to reuse their memory.
 struct LoopState {
     inputs: VecDeque<Input>,
-    /// The last iteration has left requests of clients in `inputs`.
+    /// Whether the last iteration left client requests in `inputs`.
     has_backlog: bool,
-    /// The last iteration has read no client. It may have consumed the only wake-up from a worker.
+    /// Whether the last iteration skipped reading from clients. If so, the next poll must not block, because that
+    /// iteration may have consumed the only wake-up from a worker.
     has_skipped_clients: bool,
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
@@ -162,7 +165,7 @@ struct LoopState {
     oversized_message_log: LogLimiter,
     /// When to repeat `Input::Shutdown`; `None` before the first one.
     shutdown_due: Option<Time>,
-    /// The node has been told that its disk refuses writes.
+    /// The node has been told that its disk does not accept writes.
     is_disk_blocked: bool,
     /// The last count of the watches, and the time from which they may be counted again.
     watch_counts: Cell<(WatchCounts, Time)>,
@@ -302,7 +305,7 @@ impl<S: Service> EventLoop<S> {
             || self.peers.is_ready()
             || self.clients.needs_diagnostics();
         let deadlines = [
-            self.node.deadline().map(|(at, _)| at),
+            self.node.deadline().map(|(deadline, _)| deadline),
             Some(self.monitor.deadline()),
             self.overview.deadline,
             self.peers.deadline(),
@@ -336,7 +339,7 @@ impl<S: Service> EventLoop<S> {
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
-        let has_introductions = self.peers.exchange_handshake(now, &mut (&mut self.gate.gate, &self.node), inputs);
+        let has_handshakes = self.peers.exchange_handshake(now, &mut (&mut self.gate.gate, &self.node), inputs);
         if self.peers.needs_membership() {
             self.peers.send_membership(&self.node.membership());
         }
@@ -360,7 +363,7 @@ impl<S: Service> EventLoop<S> {
             *shutdown_due = Some(now + HANDOVER_TIMEOUT);
             inputs.push_back(Input::Shutdown);
         }
-        if has_introductions {
+        if has_handshakes {
             self.publish_metadata();
         }
         if workers_need_diagnostics {
@@ -382,12 +385,13 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// All that wait share one answer, so that busy callers cannot keep the loop here.
+    /// Sends diagnostics to the waiting observers. They all share one result, so that busy callers cannot keep the loop
+    /// here.
     fn respond_to_observers(&self, now: Time) {
         let waiting = Vec::from_iter(self.observations.iter().flat_map(Observations::try_iter));
         if !waiting.is_empty() {
             let diagnostics = self.diagnostics(now);
-            // A caller may have timed out.
+            // Sending fails if the caller has timed out.
             waiting.into_iter().for_each(|caller| _ = caller.try_send(diagnostics.clone()));
         }
     }
@@ -416,12 +420,13 @@ impl<S: Service> EventLoop<S> {
         counts
     }
 
-    /// Feeds the collected inputs to the node, then wakes it until nothing is due. Clients beyond the budgets wait for
-    /// the next iteration, in their order. Waking also ends when it yields a peer message or a disk operation.
+    /// Feeds the collected inputs to the node, then wakes it until nothing is due. Client requests that exceed the
+    /// budgets wait for the next iteration, in their original order. Waking also stops when it yields a peer message or
+    /// a disk operation.
     fn step_all(&mut self) {
         // One reading of the clock serves all inputs, because all of them had arrived by this time.
         self.state.step_started_at = self.clock.now();
-        // The node compares the two clocks, so they are read together.
+        // The node compares the time of day with the monotonic clock, so the two are read together.
         self.state.inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.meter.advance(self.state.step_started_at);
         let mut counted_outputs = self.state.out.len();
@@ -444,13 +449,13 @@ impl<S: Service> EventLoop<S> {
             }
             self.feed(input);
             has_capacity &= !is_over_budget(&self.state.out)
-                && (!number.is_multiple_of(INPUTS_PER_READING) || self.clock.now() < deadline);
+                && (!number.is_multiple_of(INPUTS_PER_CLOCK_READ) || self.clock.now() < deadline);
         }
         self.state.has_backlog = !self.state.inputs.is_empty();
         let LoopState { out, step_started_at, .. } = &mut self.state;
         for _ in 0..WAKES_PER_ITERATION {
             let now = self.clock.now();
-            if self.node.deadline().is_none_or(|(at, _)| at > now) {
+            if self.node.deadline().is_none_or(|(due, _)| due > now) {
                 return;
             }
             let first_new = out.len();
@@ -523,7 +528,7 @@ impl<S: Service> EventLoop<S> {
         Report { host, foreign_members: self.gate.gate.foreign_members(), ..report }
     }
 
-    /// The resource usage of the client side, with the node's own refusals added.
+    /// The resource usage of the client side, with the node's own rejections added.
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
         self.workers.add_usage(&mut usage);
@@ -560,18 +565,19 @@ impl<S: Service> EventLoop<S> {
                 Output::Reply { connection, response } if Workers::owns(connection) => {
                     self.workers.reply(connection, response);
                 }
-                // The peer notices that this member stops when their link breaks.
-                Output::Close { connection, .. } if relays::is_of_peer(connection) => {}
+                // A relayed request has no connection to close. The peer notices that this member stops when their link
+                // breaks.
+                Output::Close { connection, .. } if relays::is_relay_connection(connection) => {}
                 Output::Close { connection, .. } if Workers::owns(connection) => self.workers.close(connection),
                 Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
                 Output::Close { connection, .. } => self.clients.close_for_node(now, connection),
                 Output::Disk { op, action } => operations.push((op, action)),
-                Output::Event(note) => {
-                    self.event_logger.record(now, &note, self.node.votes());
-                    self.event_log.observe_node_event(&note, &self.node);
-                    members_changed |= matches!(note, NodeEvent::Entered { .. } | NodeEvent::Installed { .. });
-                    match note {
-                        NodeEvent::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &note),
+                Output::Event(event) => {
+                    self.event_logger.record(now, &event, self.node.votes());
+                    self.event_log.observe_node_event(&event, &self.node);
+                    members_changed |= matches!(event, NodeEvent::Entered { .. } | NodeEvent::Installed { .. });
+                    match event {
+                        NodeEvent::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &event),
                         NodeEvent::Opened { .. } | NodeEvent::Entered { .. } => {
                             log_shortened_heartbeat(self.node.shortened_heartbeat());
                         }
@@ -593,7 +599,7 @@ impl<S: Service> EventLoop<S> {
         None
     }
 
-    /// Extends the node's reports with the facts that only the runtime knows, and counts refusals.
+    /// Extends the node's reports with the facts that only the runtime knows, and counts rejections.
     fn extend_reports_and_count_rejections(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
@@ -630,8 +636,8 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
     }
 }
 
-/// If `output` is an answer to a client, returns the length in bytes of its payload (the service's reply or watch
-/// events), or the memory of a report or membership. Returns zero for other outputs.
+/// If `output` is a response to a client, returns the length in bytes of its payload (the service's reply or watch
+/// events), or an estimate of the memory of a report or membership. Returns zero for other outputs.
 fn response_length(output: &Output) -> usize {
     match output {
         Output::Reply { response: ClientResponse::Report { .. } | ClientResponse::Membership { .. }, .. } => 4 << 10,

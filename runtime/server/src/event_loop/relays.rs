@@ -1,7 +1,8 @@
 //! Passes an operator's request to another member, and the response back, for a client that reaches only this member.
 //!
-//! The other member treats the request like one of its own clients: it checks the caller's rights, and writes the audit
-//! log. A request is sent once, and a link delivers it at most once, so a refusal means what it always means.
+//! The other member treats the request like one from its own clients: it checks the caller's permissions, and writes
+//! the audit log. A request is sent once, and a link delivers it at most once, so a rejection has the same meaning as
+//! without a relay.
 
 use super::EventLoop;
 use iosdb_core::{
@@ -19,17 +20,17 @@ const FIRST_CONNECTION: u64 = ConnectionId::FIRST_LOCAL - NodeId::LIMIT as u64;
 /// The maximum number of requests that wait for one member: in total, and per tenant.
 const WAITING_MAX: usize = 128;
 const WAITING_PER_TENANT_MAX: usize = 32;
-/// After this time, an unanswered request makes room for new ones.
+/// After this time, a request without a response is abandoned to free capacity for new ones.
 const TIMEOUT: Nanos = Nanos::secs(30);
 
 pub(super) struct Relay {
     client: (ConnectionId, u64),
     tenant: Tenant,
     pub(super) to: NodeId,
-    at: Time,
+    sent_at: Time,
 }
 
-/// The requests that this member has passed on.
+/// The requests that this member has relayed, and that wait for a response.
 pub(super) struct Relays {
     waiting: BTreeMap<u64, Relay>,
     last_number: u64,
@@ -41,24 +42,24 @@ impl Relays {
         Self { waiting: BTreeMap::new(), last_number }
     }
 
-    /// Returns the number of the request, or `None` if too many wait.
+    /// Returns the number assigned to the request, or `None` if too many requests are waiting.
     fn insert(&mut self, relay: Relay) -> Option<u64> {
-        let ahead = self.waiting.values().filter(|other| other.to == relay.to);
-        let of_tenant = ahead.clone().filter(|other| other.tenant == relay.tenant);
-        (ahead.count() < WAITING_MAX && of_tenant.count() < WAITING_PER_TENANT_MAX).then(|| {
+        let to_same_member = self.waiting.values().filter(|other| other.to == relay.to);
+        let of_tenant = to_same_member.clone().filter(|other| other.tenant == relay.tenant);
+        (to_same_member.count() < WAITING_MAX && of_tenant.count() < WAITING_PER_TENANT_MAX).then(|| {
             self.last_number = self.last_number.wrapping_add(1);
             self.waiting.insert(self.last_number, relay);
             self.last_number
         })
     }
 
-    /// Tells the clients of some requests that their outcome is unknown.
+    /// Removes the requests for which `is_lost` is true, and tells their clients that the outcome is unknown.
     pub(super) fn abandon(&mut self, is_lost: impl Fn(&Relay) -> bool, out: &mut Vec<Output>) {
         let lost = self.waiting.extract_if(.., |_, relay| is_lost(relay));
         out.extend(lost.map(|(_, relay)| reject(relay.client, Rejection::Deposed { leader: None })));
     }
 
-    /// The reply to the client that waits for this response of a peer.
+    /// Converts a peer's response to a relayed request into the reply for the client that waits for it.
     pub(super) fn finish(&mut self, from: NodeId, number: u64, response: &[u8]) -> Option<Output> {
         let client @ (connection, tag) = self.waiting.get(&number).filter(|relay| relay.to == from)?.client;
         self.waiting.remove(&number);
@@ -78,15 +79,16 @@ fn reject((connection, tag): (ConnectionId, u64), rejection: Rejection) -> Outpu
     Output::Reply { connection, response: ClientResponse::Rejected { request: RequestKey::Tag(tag), rejection } }
 }
 
-pub(super) fn is_of_peer(connection: ConnectionId) -> bool {
+/// Whether this is the pseudo-connection on which the node receives the requests that a peer has relayed.
+pub(super) fn is_relay_connection(connection: ConnectionId) -> bool {
     (FIRST_CONNECTION..ConnectionId::FIRST_LOCAL).contains(&connection.0)
 }
 
-/// If `output` answers a request that a peer has relayed, turns it into a message to that peer.
+/// If `output` is the response to a request that a peer has relayed, converts it into a message to that peer.
 #[inline]
 pub(super) fn address_to_peer(output: &mut Output) {
     if let Output::Reply { connection, response } = output
-        && is_of_peer(*connection)
+        && is_relay_connection(*connection)
         && let RequestKey::Tag(number) = response.key()
     {
         let to = NodeSet::only(NodeId((connection.0 - FIRST_CONNECTION) as u8));
@@ -99,7 +101,7 @@ pub(super) fn address_to_peer(output: &mut Output) {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// If this is false, the node answers or refuses the request.
+    /// Whether `request` can be relayed to the member `to`. If not, the local node serves or rejects it.
     pub(super) fn may_relay(&self, to: NodeId, caller: &Caller, request: &Admin) -> bool {
         let is_allowed =
             self.node.service().authorize(caller.borrowed(), Action::Use(request.required_permission())).is_ok();
@@ -108,10 +110,11 @@ impl<S: Service> EventLoop<S> {
 
     #[cold]
     pub(super) fn relay(&mut self, now: Time, client: (ConnectionId, u64), to: NodeId, caller: Caller, request: Admin) {
-        self.relays.abandon(|relay| now.since(relay.at) >= TIMEOUT, &mut self.state.out);
-        match self.relays.insert(Relay { client, tenant: caller.borrowed().tenant(), to, at: now }) {
+        self.relays.abandon(|relay| now.since(relay.sent_at) >= TIMEOUT, &mut self.state.out);
+        match self.relays.insert(Relay { client, tenant: caller.borrowed().tenant(), to, sent_at: now }) {
             Some(number) => self.send_cluster_query(to, ClusterQueryMessage::Request { number, caller, request }),
-            // The peer is silent, and this member is not overloaded. So the refusal is that for a peer without a link.
+            // The queue is full because the peer does not respond, not because this member is overloaded. So the client
+            // gets the same rejection as for a peer without a link.
             None => self.state.out.push(reject(client, Rejection::NotLeader { leader: None })),
         }
     }

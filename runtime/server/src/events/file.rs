@@ -3,8 +3,9 @@
 //! ```text
 //! slot  crc32 u32  sequence u64  length-delimited `MemberEvent`  zeros
 //! ```
-//! All slots are written when the file is created, so a full disk can still be recorded. A thread does the writing,
-//! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot is reported and cleared.
+//! All slots are written when the file is created, so that events can still be recorded when the disk is full. A
+//! separate thread does the writing, because the disk may hang. It never syncs: nothing depends on events, and a
+//! corrupted slot is reported and cleared.
 
 use crate::{
     directory::{DirectoryHandle, EVENTS},
@@ -35,9 +36,9 @@ pub(super) struct EventFile {
     /// Each event with its slot, by sequence number.
     events: BTreeMap<u64, (usize, MemberEvent)>,
     free_slots: Vec<usize>,
-    /// Whether the file was unreadable, cut short or garbled when it was opened.
+    /// Whether the file was unreadable, truncated or corrupted when it was opened.
     pub(super) was_corrupted: bool,
-    /// What the file should hold.
+    /// The content that the file should have. It is shared with the writer thread.
     image: Arc<Mutex<Vec<u8>>>,
     wake_writer: Option<SyncSender<()>>,
     writer_ended: Receiver<()>,
@@ -80,12 +81,12 @@ impl EventFile {
         Ok(Self { events, free_slots, was_corrupted, image, wake_writer: Some(wake_writer), writer_ended })
     }
 
-    /// In the order in which they were added.
+    /// All events, in the order in which they were added.
     pub(super) fn events(&self) -> impl DoubleEndedIterator<Item = &MemberEvent> {
         self.events.values().map(|(_, event)| event)
     }
 
-    /// Shortens a text that does not fit into a slot.
+    /// Adds an event. Its text is truncated if it does not fit into a slot.
     pub(super) fn push(&mut self, mut event: MemberEvent) {
         if let excess @ 1.. = (HEADER_BYTES + event.encoded_len()).saturating_sub(SLOT_BYTES) {
             event.text.truncate(event.text.floor_char_boundary(event.text.len() - excess - "...".len()));
@@ -99,7 +100,8 @@ impl EventFile {
         self.wake_writer.iter().for_each(|writer| _ = writer.try_send(()));
     }
 
-    /// Frees the oldest slot of the most frequent kind, so that a flapping link cannot displace a restart.
+    /// Frees the oldest slot of the most frequent kind, so that the events of a flapping link cannot evict a rare event
+    /// such as a restart.
     fn evict(&mut self) -> usize {
         let mut kinds = BTreeMap::new();
         for (sequence, (_, event)) in &self.events {
@@ -117,21 +119,23 @@ impl Drop for EventFile {
     }
 }
 
-/// At each wake, writes the blocks in which `image` differs from `stored`. So a failed write is repeated with the next.
+/// At each wake-up, writes the blocks in which `image` differs from `stored`. So a failed write is retried at the next
+/// wake-up.
 fn write_changes(directory_handle: DirectoryHandle, mut stored: Vec<u8>, image: &Mutex<Vec<u8>>, wakes: Receiver<()>) {
     const BLOCK_BYTES: usize = 16 << 10;
     let mut file = Err(io::ErrorKind::NotFound.into());
     let mut has_warned = false;
     for () in wakes {
-        let wanted = image.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let new_image = image.lock().unwrap_or_else(PoisonError::into_inner).clone();
         file =
             file.or_else(|_| directory_handle.named_file(EVENTS, OFlags::WRONLY | OFlags::CREATE)).and_then(|file| {
-                let blocks = (0..).step_by(BLOCK_BYTES).zip(wanted.chunks(BLOCK_BYTES));
-                let mut changed = blocks.filter(|(at, block)| stored.get(*at..at + BLOCK_BYTES) != Some(block));
-                changed.try_for_each(|(at, block)| file.write_all_at(block, at as u64)).map(|()| file)
+                let blocks = (0..).step_by(BLOCK_BYTES).zip(new_image.chunks(BLOCK_BYTES));
+                let mut changed =
+                    blocks.filter(|(offset, block)| stored.get(*offset..offset + BLOCK_BYTES) != Some(block));
+                changed.try_for_each(|(offset, block)| file.write_all_at(block, offset as u64)).map(|()| file)
             });
         match &file {
-            Ok(_) => stored = wanted,
+            Ok(_) => stored = new_image,
             Err(_) if std::mem::replace(&mut has_warned, true) => {}
             Err(error) => tracing::warn!(%error, "events are kept only in memory until their file can be written"),
         }
@@ -170,7 +174,7 @@ mod tests {
         (1..=1000).for_each(|time| file.push(event("link", time)));
         file.wake_writer = None;
         file.writer_ended.recv().unwrap();
-        assert!(open().events().map(|it| it.time_ms).eq([0].into_iter().chain(490..=1000)));
+        assert!(open().events().map(|event| event.time_ms).eq([0].into_iter().chain(490..=1000)));
 
         let mut bytes = std::fs::read(root.path().join(EVENTS)).unwrap();
         assert_eq!(bytes.len(), SLOTS * SLOT_BYTES);

@@ -1,7 +1,7 @@
-//! What has happened to this member, for `ios events` and the console.
+//! The history of this member, such as restarts, elections and lost links, for `ios events` and the console.
 //!
 //! Events are not replicated, because those that matter most happen while nothing can be committed. Each member keeps
-//! its own in a [file](mod@file), and a [survey](crate::cluster_query) merges them.
+//! its own in a [file](mod@file), and a [cluster-wide query](crate::cluster_query) merges them.
 
 mod file;
 
@@ -25,11 +25,11 @@ use std::{collections::BTreeMap, io};
 const ERROR: &str = "error";
 const WARNING: &str = "warning";
 const INFO: &str = "info";
-/// The end of a problem.
+/// The level of an event that marks the end of a problem.
 const OK: &str = "ok";
 
-/// A shorter wait, for a leader or for a request, is no event.
-const NOTICEABLE: Nanos = Nanos::secs(1);
+/// A shorter wait, for a leader or for a request, is not recorded as an event.
+const REPORTED_WAIT_MIN: Nanos = Nanos::secs(1);
 /// The shortest time between two events whose cause may repeat with every request or connection.
 const REPEAT_INTERVAL: Nanos = Nanos::secs(30);
 
@@ -38,7 +38,8 @@ pub(crate) struct EventLog {
     leader: Option<NodeId>,
     /// Describes the time since `leader` last changed.
     vacancy: Vacancy,
-    /// The members that had a link in this run, and since when it is lost.
+    /// The members to which this process has had a link, each with the time at which the link was lost. That time is
+    /// `None` while the link is up.
     links: BTreeMap<NodeId, Option<Time>>,
     quorum_lost_at: Option<Time>,
     membership: Membership,
@@ -49,28 +50,30 @@ pub(crate) struct EventLog {
     pub(crate) is_outdated: bool,
 }
 
+/// A period during which this member knows no leader.
 #[derive(Default)]
 struct Vacancy {
     since: Time,
     previous: Option<NodeId>,
-    /// Why this member seeks an election.
+    /// Why this member has started an election.
     reason: Option<String>,
     is_recorded: bool,
 }
 
 impl EventLog {
-    /// Call this before the node writes to `directory`.
+    /// Opens the event file and records the startup. Call this before the node writes to `directory`, because the time
+    /// of the last write is used to describe a crash.
     pub(crate) fn open(now: Time, directory: &Directory, membership: Membership) -> io::Result<Self> {
         let file = EventFile::open(directory.directory_handle().clone())?;
-        let age = |time| rounded(UnixTime::from_nanos(unix_ns()).since(time));
+        let age = |time| format_rounded(UnixTime::from_nanos(unix_ns()).since(time));
         let (level, after) = match file.events().next_back() {
             None => (INFO, String::new()),
-            // The record of the stop may be among the lost ones.
+            // The corruption may have destroyed the record of an orderly stop, so do not report a crash.
             Some(_) if file.was_corrupted => (INFO, String::new()),
             Some(last) if last.kind == "stop" => (INFO, format!(", {} after it stopped", age(UnixTime(last.time_ms)))),
             Some(last) => {
-                let silence = age(directory.last_write().max(UnixTime(last.time_ms)));
-                (WARNING, format!(" after a crash, kill or power loss; its last write was {silence} earlier"))
+                let last_write_age = age(directory.last_write().max(UnixTime(last.time_ms)));
+                (WARNING, format!(" after a crash, kill or power loss; its last write was {last_write_age} earlier"))
             }
         };
         let vacancy = Vacancy { since: now, ..Vacancy::default() };
@@ -128,8 +131,9 @@ impl EventLog {
     /// Call this after each check of `monitor`.
     pub(crate) fn check(&mut self, now: Time, monitor: &Monitor, report: &Report) {
         let delay = self.next_check.replace(monitor.deadline()).map_or(Nanos::ZERO, |due| now.since(due));
-        if delay >= NOTICEABLE {
-            let text = format!("did not run for {}: it was suspended, or short of processor or memory", rounded(delay));
+        if delay >= REPORTED_WAIT_MIN {
+            let text =
+                format!("did not run for {}: it was suspended, or short of processor or memory", format_rounded(delay));
             self.record_past(delay, "pause", WARNING, text);
         }
         for (condition, age) in monitor.confirmed() {
@@ -153,7 +157,7 @@ impl EventLog {
                 let has_worsened =
                     name == CERTIFICATE_EXPIRING.name && self.conditions.contains_key(CERTIFICATE_INVALID.name);
                 if !has_worsened {
-                    self.record(name, OK, format!("ended after {}", rounded(now.since(since))));
+                    self.record(name, OK, format!("ended after {}", format_rounded(now.since(since))));
                 }
             }
             _ => {}
@@ -161,8 +165,8 @@ impl EventLog {
     }
 
     #[inline]
-    pub(crate) fn observe_node_event<S: Service>(&mut self, note: &NodeEvent, node: &Node<S>) {
-        match note {
+    pub(crate) fn observe_node_event<S: Service>(&mut self, event: &NodeEvent, node: &Node<S>) {
+        match event {
             NodeEvent::Verified { .. } | NodeEvent::Bootstrapped { .. } | NodeEvent::Entered { .. } => {
                 self.is_outdated = true
             }
@@ -173,27 +177,27 @@ impl EventLog {
                     false => format!("the link to the leader {old} broke"),
                 });
             }
-            NodeEvent::SteppedDown { why, .. } if self.leader == Some(node.id()) => {
-                if let Some((level, why)) = explain(*why) {
-                    self.record("leader", level, format!("stepped down: {why}"));
+            NodeEvent::SteppedDown { why: reason, .. } if self.leader == Some(node.id()) => {
+                if let Some((level, reason)) = describe_step_down(*reason) {
+                    self.record("leader", level, format!("stepped down: {reason}"));
                 }
             }
             NodeEvent::Admin { caller, request, client: Some(_) } => {
-                let what = match **request {
+                let requested = match **request {
                     Admin::Transfer { .. } => "another leader",
                     Admin::ChangeMembers { .. } => "a change of members or settings",
                     _ => return,
                 };
-                self.record_unless_repeated("request", INFO, format!("was asked for {what} by {caller}"));
+                self.record_unless_repeated("request", INFO, format!("was asked for {requested} by {caller}"));
             }
-            NodeEvent::LinkRejected { peer, why } => {
-                self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {why}"));
+            NodeEvent::LinkRejected { peer, why: reason } => {
+                self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {reason}"));
             }
             NodeEvent::Slow { queue, sync, consensus, .. } => {
                 let (wait, cause) = (*queue, "in the queue").max((*sync, "for its disk"));
                 let (wait, cause) = (wait, cause).max((*consensus, "for other members"));
-                if wait >= NOTICEABLE && !self.has_recent(|event| event.kind == "slow") {
-                    self.record("slow", WARNING, format!("requests waited {} {cause}", rounded(wait)));
+                if wait >= REPORTED_WAIT_MIN && !self.has_recent(|event| event.kind == "slow") {
+                    self.record("slow", WARNING, format!("requests waited {} {cause}", format_rounded(wait)));
                 }
             }
             NodeEvent::Corrupted { file } => {
@@ -222,7 +226,7 @@ impl EventLog {
 
     fn observe_membership(&mut self, membership: Membership, is_catching_up: bool) {
         let old = std::mem::replace(&mut self.membership, membership);
-        // A new disk and a restarted member pass through configurations of the past.
+        // Skip the past configurations that a new or restarted member passes through while it catches up.
         if old.in_force.epoch < self.membership.in_force.epoch && !is_catching_up {
             let title = format!("configuration {}: ", self.membership.in_force.epoch.0);
             if !self.file.events().any(|event| event.text.starts_with(&title)) {
@@ -236,7 +240,7 @@ impl EventLog {
         for peer in &status.members {
             if status.reachable.contains(peer) {
                 if let Some(Some(since)) = self.links.insert(*peer, None) {
-                    self.record("link", OK, format!("reaches {peer} again after {}", rounded(now.since(since))));
+                    self.record("link", OK, format!("reaches {peer} again after {}", format_rounded(now.since(since))));
                 }
             } else if let Some(lost_at @ None) = self.links.get_mut(peer) {
                 *lost_at = Some(now);
@@ -245,7 +249,7 @@ impl EventLog {
         }
         let linked = self.links.values().filter(|lost_at| lost_at.is_none()).count();
         if let Some(since) = self.quorum_lost_at.take_if(|_| has_quorum) {
-            self.record("quorum", OK, format!("reaches a quorum again after {}", rounded(now.since(since))));
+            self.record("quorum", OK, format!("reaches a quorum again after {}", format_rounded(now.since(since))));
         } else if !has_quorum && self.quorum_lost_at.is_none() && linked < self.links.len() {
             self.quorum_lost_at = Some(now);
             let text = format!("lost the quorum: it reaches {linked} of {} members", status.members.len());
@@ -259,7 +263,7 @@ impl EventLog {
             self.vacancy.previous = Some(old);
         }
         let wait = now.since(self.vacancy.since);
-        if self.vacancy.previous.is_some() && wait >= NOTICEABLE && !self.vacancy.is_recorded {
+        if self.vacancy.previous.is_some() && wait >= REPORTED_WAIT_MIN && !self.vacancy.is_recorded {
             self.vacancy.is_recorded = true;
             self.record_past(wait, "leader", ERROR, "has no leader, so its writes stop".into());
         }
@@ -270,7 +274,7 @@ impl EventLog {
             return;
         }
         let (level, after) = match is_recorded {
-            true => (OK, format!(" after {} without a leader", rounded(wait))),
+            true => (OK, format!(" after {} without a leader", format_rounded(wait))),
             false if leader == status.node && reason.is_some() => (WARNING, String::new()),
             false => (INFO, String::new()),
         };
@@ -285,24 +289,27 @@ impl EventLog {
         self.record("election", level, format!("was elected{after}, because {reason}"));
     }
 
-    /// This member's part of a survey.
+    /// This member's part of the result of a cluster-wide query.
     pub(crate) fn part(&self) -> Vec<u8> {
         EventsResponse { events: self.file.events().cloned().collect(), missing: Vec::new() }.encode_to_vec()
     }
 }
 
+/// Merges the events of all members in the order of time, and returns the encoded response.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     let mut events = Vec::new();
     let missing = decode_parts(parts, |member, part: EventsResponse| {
         events.extend(part.events.into_iter().map(|event| MemberEvent { member: member.clone(), ..event }));
     });
-    // Others often follow a leader in the millisecond of its election.
+    // Other members often follow a leader within the millisecond of its election, so `leader` events sort after other
+    // events of the same time.
     events.sort_by_key(|event| (event.time_ms, event.kind == "leader"));
     EventsResponse { events, missing }.encode_to_vec()
 }
 
-fn explain(why: StepDown) -> Option<(&'static str, &'static str)> {
-    Some(match why {
+/// The level and the text of the event for a step-down, or `None` if it needs no event.
+fn describe_step_down(reason: StepDown) -> Option<(&'static str, &'static str)> {
+    Some(match reason {
         StepDown::Renewed => return None,
         StepDown::NoQuorum | StepDown::TimedOut => (ERROR, "no quorum answered in time"),
         StepDown::DiskStalled => (ERROR, "its disk did not complete a write"),
@@ -326,9 +333,9 @@ fn describe_change(old: &Membership, new: &Membership) -> String {
     if changes.is_empty() { "see `ios cluster show` for its settings".into() } else { changes.join(", ") }
 }
 
-fn rounded(span: Nanos) -> String {
-    match span.0 / Nanos::secs(1).0 {
-        ..10 => format!("{:.1}s", span.0 as f64 / 1e9),
+fn format_rounded(duration: Nanos) -> String {
+    match duration.0 / Nanos::secs(1).0 {
+        ..10 => format!("{:.1}s", duration.0 as f64 / 1e9),
         seconds @ ..120 => format!("{seconds}s"),
         seconds @ ..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
         seconds => format!("{}h{}m", seconds / 3600, seconds / 60 % 60),

@@ -1,4 +1,4 @@
-//! Meets other members before the node opens. No link comes up.
+//! Exchanges handshakes with other members before the node opens. No link is established.
 
 use crate::{
     ServerConfig, ServerError,
@@ -11,10 +11,11 @@ use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates
 use mio::Poll;
 use std::collections::BTreeMap;
 
-/// Members dial once a second. If the whole machine was down, their kernels pause for up to two seconds.
+/// How long to listen for other members. They dial once a second, but if this whole machine was down, their kernels
+/// wait up to two seconds before they retry.
 const LISTENING_TIME: Nanos = Nanos::millis(2500);
 const LISTENING_TIME_ON_LOOPBACK: Nanos = Nanos::millis(1250);
-/// Ends the wait for a name that does not resolve.
+/// Limits the wait for a peer whose name does not resolve.
 const DIALING_TIME_MAX: Nanos = Nanos::secs(30);
 const CALLERS_MAX: usize = 256;
 
@@ -26,8 +27,8 @@ pub(super) struct Callers {
 
 pub(super) struct Exchange {
     own: Option<Handshake>,
-    /// In the order of arrival.
-    pub(super) heard: Vec<Handshake>,
+    /// The handshakes of other members, in the order of arrival.
+    pub(super) received: Vec<Handshake>,
 }
 
 impl Greeter for Exchange {
@@ -40,13 +41,13 @@ impl Greeter for Exchange {
     }
 
     fn admits(&mut self, other: &Handshake, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
-        let has_capacity = dialed.is_some() || self.heard.len() < CALLERS_MAX;
+        let has_capacity = dialed.is_some() || self.received.len() < CALLERS_MAX;
         if has_capacity
             && other.is_valid()
             && (dialed.is_some() || certifies(other.address()))
-            && !self.heard.contains(other)
+            && !self.received.contains(other)
         {
-            self.heard.push(other.clone());
+            self.received.push(other.clone());
         }
         false
     }
@@ -55,13 +56,14 @@ impl Greeter for Exchange {
 /// The addresses at which peers can reach the member, if all of them are on loopback.
 pub(super) fn local_addresses(config: &ServerConfig) -> Option<Vec<&str>> {
     let listening = config.listen_peers.iter().filter(|port| !port.is_unix).map(|port| &port.address);
-    let all: Vec<&str> = listening.chain([config.peers.get(&config.node)?]).map(String::as_str).collect();
-    all.iter().all(|address| is_loopback(address)).then_some(all)
+    let addresses: Vec<&str> = listening.chain([config.peers.get(&config.node)?]).map(String::as_str).collect();
+    addresses.iter().all(|address| is_loopback(address)).then_some(addresses)
 }
 
 impl Callers {
-    /// Returns when every running member has had the time to call, and each of `probes` has been dialed.
-    pub(super) fn meet(
+    /// Listens and dials. Returns when every running member has had time to connect, and each of `probes` has been
+    /// dialed.
+    pub(super) fn exchange_handshakes(
         config: &ServerConfig,
         sockets: Vec<BoundSocket>,
         own: Option<Handshake>,
@@ -75,8 +77,8 @@ impl Callers {
         listener
             .register(poll.registry(), Source::PeerListener.token())
             .map_err(system_error("poll a listening socket"))?;
-        let me = own.as_ref().map_or(config.node, |own| own.node);
-        let mut peers = Peers::new(me, &[].into(), &config.options, listener, &waker, &Default::default(), start);
+        let own_id = own.as_ref().map_or(config.node, |own| own.node);
+        let mut peers = Peers::new(own_id, &[].into(), &config.options, listener, &waker, &Default::default(), start);
         peers.handshakes.probes = probes;
         peers.set_members(start, &[].into(), [].into(), true);
         let is_local = own.is_none() && local_addresses(config).is_some();
@@ -84,16 +86,16 @@ impl Callers {
         let is_done = |Handshakes { probes, tried, .. }: &Handshakes, now: Time| {
             now >= end && probes.keys().all(|peer| tried.contains(*peer)) || now >= start + DIALING_TIME_MAX
         };
-        let mut exchange = Exchange { own, heard: Vec::new() };
+        let mut exchange = Exchange { own, received: Vec::new() };
         peers.exchange_handshakes_until(&mut poll, &mut exchange, is_done).map_err(system_error("listen for peers"))?;
         Ok(Self { peers, poll, exchange })
     }
 
-    pub(super) fn into_heard(self) -> Vec<Handshake> {
-        self.exchange.heard
+    pub(super) fn into_handshakes(self) -> Vec<Handshake> {
+        self.exchange.received
     }
 
-    /// Goes on answering while `work` runs.
+    /// Keeps responding to handshakes while `work` runs.
     pub(super) fn respond_during<T: Send>(mut self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let worker = scope.spawn(work);

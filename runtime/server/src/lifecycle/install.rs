@@ -1,4 +1,4 @@
-//! Puts a new disk into a data directory, or seals one.
+//! Installs a new disk in a data directory, or seals an existing one.
 
 use crate::{
     Directory, DirectoryError, Files, Found, MemberDirectory, Persistence, ServerConfig, ServerError,
@@ -31,7 +31,7 @@ pub(super) fn bootstrap(
     install(data, replaces, (node, configuration.genesis_hash()), metadata, actions)
 }
 
-/// Like [`format()`], with the state of a backup. All first members need the same `state` and `leases`.
+/// Like [`format()`], but with the state of a backup. All initial members need the same `state` and `leases`.
 pub fn restore<S: Service>(
     data: &Path,
     node: NodeId,
@@ -75,25 +75,26 @@ pub(super) fn join(
     membership: &Membership,
     metadata: Metadata,
 ) -> Result<(), ServerError> {
-    let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
-    let genesis = Configuration::new(membership.genesis.clone()).map_err(|error| refused(error.to_string()))?;
-    let theirs = &genesis.spec().application;
-    let ours = &config.configuration.spec().application;
-    if theirs != ours {
-        return Err(refused(format!("it runs the application {theirs}, and not {ours}")));
+    let join_error = |reason: String| system_error("join the cluster")(io::Error::other(reason));
+    let genesis = Configuration::new(membership.genesis.clone()).map_err(|error| join_error(error.to_string()))?;
+    let cluster_application = &genesis.spec().application;
+    let own_application = &config.configuration.spec().application;
+    if cluster_application != own_application {
+        return Err(join_error(format!("it runs the application {cluster_application}, and not {own_application}")));
     }
     let bootstrapped = membership.bootstrapped.clone().expect("only a running cluster has a place");
     let hash = bootstrapped.genesis;
     let actions = journal::format_to_join(node, random()?, &genesis, bootstrapped);
     let actions =
-        actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
+        actions.ok_or_else(|| join_error("its first configuration does not match its genesis hash".to_owned()))?;
     let voters = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone()));
     let own = config.options.addresses.get(&config.node).map(|own| (node, own.clone()));
-    let addresses = voters.filter(|(id, it)| id.0 < NodeId::LIMIT && it.are_valid()).chain(own).collect();
+    let addresses = voters.filter(|(id, addresses)| id.0 < NodeId::LIMIT && addresses.are_valid()).chain(own).collect();
     install(&config.data, replaces, (node, hash), &metadata.of_cluster(&genesis, addresses), actions)
 }
 
-/// `wanted` is the member and the genesis hash of the new disk.
+/// Installs a new disk with `metadata` and `actions`. `wanted` is its member id and genesis hash. The data directory
+/// must be empty or hold `replaces`.
 fn install(
     data: &Path,
     replaces: Found,
@@ -101,9 +102,10 @@ fn install(
     metadata: &Metadata,
     actions: impl IntoIterator<Item = DiskAction>,
 ) -> Result<(), ServerError> {
-    // The same command may have died just before it could report its success.
+    // An earlier run of the same command may have been killed just before it could report its success.
     let is_done = || {
-        Directory::peek_identity(data).is_some_and(|it| (it.node, it.genesis) == wanted && it.promised == View::ZERO)
+        Directory::peek_identity(data)
+            .is_some_and(|identity| (identity.node, identity.genesis) == wanted && identity.promised == View::ZERO)
     };
     let is_needed = || match Directory::inspect(data)? {
         found if found == replaces || found == Found::Nothing => Ok(true),
@@ -111,7 +113,7 @@ fn install(
         Found::Disk => Err(DirectoryError::Formatted(data.to_owned())),
         _ => Err(DirectoryError::OfEtcd(data.to_owned())),
     };
-    // The first check leaves the directory untouched, and only the second has the lock.
+    // Check twice. The first check fails without modifying the directory, but only the second one holds the lock.
     is_needed()?;
     let member = MemberDirectory::create(data)?;
     if is_needed()? {

@@ -1,4 +1,4 @@
-//! Performs the steps of a [`Startup`] on a real directory, for all three programs.
+//! Performs the steps of a [`Startup`] on a real data directory, for every kind of [`ServerBinary`].
 
 mod callers;
 pub(crate) mod install;
@@ -24,10 +24,10 @@ use std::{path::Path, time::Duration};
 
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The id and the cluster of a joiner, or why it has to wait, in the words of its program.
+/// The id of a joining member and the membership of its cluster, or a message that says why it has to wait.
 pub type JoinTarget = Result<(NodeId, Membership), String>;
 
-/// What differs between the programs: their settings, whom they ask, and their words.
+/// What differs between the server binaries: their settings, how they query the cluster, and their error messages.
 pub trait ServerBinary: Send {
     type Service: Service + Default + Send;
     type Error: Send;
@@ -35,30 +35,30 @@ pub trait ServerBinary: Send {
     /// The settings of the member for a directory with these contents.
     fn config(&mut self, contents: &Contents) -> Result<ServerConfig, Self::Error>;
 
-    /// Asks the cluster once.
+    /// Queries the cluster once for the id under which this member may join.
     fn find_join_target(&mut self) -> Result<JoinTarget, Self::Error>;
 
-    /// Called before each pause. An error ends the wait.
-    fn keep_waiting(&mut self, _why: &str) -> Result<(), Self::Error> {
+    /// Called before each pause while the member waits to join. An error aborts the wait.
+    fn keep_waiting(&mut self, _reason: &str) -> Result<(), Self::Error> {
         Ok(())
     }
 
     /// The state to restore.
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Self::Service>, Self::Error>;
 
-    /// Lets the service remember the cluster that it comes from.
+    /// Records in the service's state the cluster that this one was taken over from.
     fn add_ancestor(_service: &mut Self::Service, _cluster: ClusterId) {}
 
-    fn rejected(&self, why: StartRejection) -> Self::Error;
+    fn rejected(&self, rejection: StartRejection) -> Self::Error;
 
     fn failed(&self, error: ServerError) -> Self::Error;
 }
 
-/// Makes `data` ready for [`Server::start`](crate::Server::start), and returns what it then holds. Blocks, and
-/// answers health checks meanwhile.
-pub fn prepare<P: ServerBinary>(program: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
+/// Makes `data` ready for [`Server::start`](crate::Server::start), and returns what it then holds. Blocks, and responds
+/// to health checks meanwhile.
+pub fn prepare<P: ServerBinary>(binary: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
     let mut driver =
-        Driver { program, data, startup: Startup::new(intent), found: Found::Nothing, waits_for: String::new() };
+        Driver { binary, data, startup: Startup::new(intent), found: Found::Nothing, wait_reason: String::new() };
     let mut next = driver.decide()?;
     while !matches!(next.1, Step::Start | Step::Wait | Step::Listen | Step::TakeOver) {
         next = driver.perform(next)?;
@@ -66,7 +66,7 @@ pub fn prepare<P: ServerBinary>(program: &mut P, data: &Path, intent: Intent) ->
     if next.1 == Step::Start {
         return Ok(next.0);
     }
-    let config = driver.program.config(&next.0)?;
+    let config = driver.binary.config(&next.0)?;
     let lacks_data = next.0 == Contents::Empty;
     let finish = || {
         while next.1 != Step::Start {
@@ -74,22 +74,22 @@ pub fn prepare<P: ServerBinary>(program: &mut P, data: &Path, intent: Intent) ->
         }
         Ok(next.0)
     };
-    serve_probes_during(&config, lacks_data, finish).map_err(|error| driver.program.failed(error))?
+    serve_probes_during(&config, lacks_data, finish).map_err(|error| driver.binary.failed(error))?
 }
 
 struct Driver<'a, P> {
-    program: &'a mut P,
+    binary: &'a mut P,
     data: &'a Path,
     startup: Startup,
     found: Found,
-    waits_for: String,
+    wait_reason: String,
 }
 
 impl<P: ServerBinary> Driver<'_, P> {
     fn decide(&mut self) -> Result<(Contents, Step), P::Error> {
-        let contents = self.read().map_err(|error| self.program.failed(error))?;
+        let contents = self.read().map_err(|error| self.binary.failed(error))?;
         let step = self.startup.next_step(&contents, UnixTime::from_nanos(unix_ns()));
-        Ok((contents, step.map_err(|why| self.program.rejected(why))?))
+        Ok((contents, step.map_err(|rejection| self.binary.rejected(rejection))?))
     }
 
     fn read(&mut self) -> Result<Contents, ServerError> {
@@ -104,22 +104,23 @@ impl<P: ServerBinary> Driver<'_, P> {
         })
     }
 
-    /// A member with a disk starts even if its flags name nobody to ask.
+    /// Queries the cluster. An error is fatal only for an empty directory, so that a member with a disk starts even if
+    /// its flags name no member to query.
     fn find_join_target(&mut self, contents: &Contents) -> Result<JoinTarget, P::Error> {
-        match self.program.find_join_target() {
+        match self.binary.find_join_target() {
             Err(_) if *contents != Contents::Empty => Ok(Err("it cannot ask the cluster".to_owned())),
-            place => place,
+            result => result,
         }
     }
 
-    /// Returns the next step.
+    /// Performs a step, and returns the next one together with the directory's contents.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot join yet has nothing else to do")]
     fn perform(&mut self, (contents, step): (Contents, Step)) -> Result<(Contents, Step), P::Error> {
         let config =
-            self.program.config(if matches!(step, Step::Bootstrap(_)) { &Contents::Empty } else { &contents })?;
+            self.binary.config(if matches!(step, Step::Bootstrap(_)) { &Contents::Empty } else { &contents })?;
         let ServerConfig { data, node, configuration, options, .. } = &config;
         let complete = |metadata: Metadata| metadata.of_cluster(configuration, options.addresses.clone());
-        let done = match step {
+        let result = match step {
             Step::Bootstrap(metadata) => install::bootstrap(
                 data,
                 if metadata.first_members.is_some() { self.found } else { Found::Nothing },
@@ -132,20 +133,20 @@ impl<P: ServerBinary> Driver<'_, P> {
             }),
             Step::Restore(metadata) => {
                 let replaces = if contents == Contents::Backup { self.found } else { Found::Nothing };
-                install::restoration(*node, configuration, self.program.backup(&config)?, RestoredLeases::Keep)
+                install::restoration(*node, configuration, self.binary.backup(&config)?, RestoredLeases::Keep)
                     .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
             }
             Step::Join(metadata) => match self.find_join_target(&contents)? {
                 Ok((id, membership)) => install::join(&config, self.found, id, &membership, metadata),
-                Err(why) => {
-                    if std::mem::replace(&mut self.waits_for, why) != self.waits_for {
-                        tracing::warn!("this member waits to join: {}", self.waits_for);
+                Err(reason) => {
+                    if std::mem::replace(&mut self.wait_reason, reason) != self.wait_reason {
+                        tracing::warn!("this member waits to join: {}", self.wait_reason);
                     }
                     Ok(())
                 }
             },
             Step::Wait => {
-                self.program.keep_waiting(&self.waits_for)?;
+                self.binary.keep_waiting(&self.wait_reason)?;
                 std::thread::sleep(JOIN_INTERVAL);
                 Ok(())
             }
@@ -157,19 +158,21 @@ impl<P: ServerBinary> Driver<'_, P> {
                 );
                 Ok(())
             }
-            Step::Listen if local_addresses(&config).is_some_and(|all| all.into_iter().all(nobody_dials)) => {
+            Step::Listen
+                if local_addresses(&config).is_some_and(|addresses| addresses.into_iter().all(nobody_dials)) =>
+            {
                 self.startup.heard(Vec::new());
                 Ok(())
             }
             Step::Listen => bind_peers(&config)
-                .and_then(|sockets| Callers::meet(&config, sockets, None, [].into()))
-                .map(|callers| self.startup.heard(callers.into_heard())),
+                .and_then(|sockets| Callers::exchange_handshakes(&config, sockets, None, [].into()))
+                .map(|callers| self.startup.heard(callers.into_handshakes())),
             Step::Store(metadata) => Directory::open(data)
                 .and_then(|disk| disk.directory_handle().store_metadata(&metadata))
                 .map_err(Into::into),
             Step::Start => Ok(()),
         };
-        done.map_err(|error| self.program.failed(error))?;
+        result.map_err(|error| self.binary.failed(error))?;
         self.decide()
     }
 }
@@ -188,9 +191,11 @@ fn force_new_cluster<P: ServerBinary>(config: &ServerConfig) -> Result<(), Serve
              anew, and let it join with an empty directory. Leases have new ids. Old members that cannot reach this \
              one go on serving"
         ),
-        Err(TakeoverError::Rejected(why @ TakeoverRejection::Alone)) => tracing::info!("--force-new-cluster: {why}"),
+        Err(TakeoverError::Rejected(rejection @ TakeoverRejection::Alone)) => {
+            tracing::info!("--force-new-cluster: {rejection}")
+        }
         Err(TakeoverError::Server(error)) => return Err(error),
-        Err(why) => tracing::error!("--force-new-cluster is refused, and this member starts as before: {why}"),
+        Err(error) => tracing::error!("--force-new-cluster is refused, and this member starts as before: {error}"),
     }
     Ok(())
 }

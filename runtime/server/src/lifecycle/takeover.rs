@@ -25,7 +25,8 @@ pub enum TakeoverError {
     Server(#[from] ServerError),
 }
 
-/// A locked disk whose peers have been asked. Nothing changes before [`Takeover::commit`].
+/// A takeover in preparation: the disk is locked, and its peers have been contacted. Nothing changes before
+/// [`Takeover::commit`].
 pub struct Takeover<S> {
     pub survivor: Survivor<S>,
     data: PathBuf,
@@ -34,7 +35,7 @@ pub struct Takeover<S> {
 }
 
 impl<S: Service + Default + Send> Takeover<S> {
-    /// Reads the disk, and asks all members. It answers them at `sockets`.
+    /// Reads the disk, and exchanges handshakes with all members. `sockets` are the ports on which it responds to them.
     pub fn begin(config: &ServerConfig, sockets: Vec<BoundSocket>) -> Result<Self, TakeoverError> {
         let data = config.data.clone();
         let mut directory = Directory::open(&data).map_err(ServerError::Directory)?;
@@ -47,11 +48,11 @@ impl<S: Service + Default + Send> Takeover<S> {
             let known = metadata.addresses.entry(*id).or_insert_with(|| configured.clone());
             known.peer = known.peer.take().or_else(|| config.peers.get(id).cloned());
         }
-        // A copy may run at another address than its original.
-        let me = disk.identity.node;
+        // A copy of a data directory may run at a different address than its original, so use the configured address.
+        let own_id = disk.identity.node;
         if let (Some(Addresses { peer: Some(old), peer_urls, .. }), Some(new)) =
-            (metadata.addresses.get_mut(&me), config.peers.get(&me))
-            && config.options.addresses.contains_key(&me)
+            (metadata.addresses.get_mut(&own_id), config.peers.get(&own_id))
+            && config.options.addresses.contains_key(&own_id)
             && !is_wildcard(new)
         {
             peer_urls.iter_mut().for_each(|url| *url = url.replace(old.as_str(), new));
@@ -60,14 +61,15 @@ impl<S: Service + Default + Send> Takeover<S> {
         let mut config = config.clone();
         config.options.addresses.clone_from(&metadata.addresses);
         let survivor = Survivor::new(disk, &genesis, metadata)?;
-        let callers = Callers::meet(&config, sockets, Some(survivor.handshake.clone()), survivor.peers())?;
+        let callers =
+            Callers::exchange_handshakes(&config, sockets, Some(survivor.handshake.clone()), survivor.peers())?;
         Ok(Self { survivor, data, directory, callers })
     }
 
     /// Like [`Survivor::check`], but a member with which TLS fails also counts as running.
     pub fn check(&self, dead: Option<NodeSet>) -> Result<(), TakeoverError> {
-        self.survivor.check(&self.callers.exchange.heard, dead)?;
-        self.callers.peers.handshakes.tls_failure.clone().map_or(Ok(()), |why| Err(TakeoverError::Tls(why)))
+        self.survivor.check(&self.callers.exchange.received, dead)?;
+        self.callers.peers.handshakes.tls_failure.clone().map_or(Ok(()), |failure| Err(TakeoverError::Tls(failure)))
     }
 
     /// Sentences about what may be lost, and whether other disks would save more.
@@ -76,21 +78,24 @@ impl<S: Service + Default + Send> Takeover<S> {
         if missing.is_none() {
             return vec!["this disk has every acknowledged write".to_owned()];
         }
-        let fresher = Some(self.survivor.fresher(&self.callers.exchange.heard)).filter(|members| !members.is_empty());
-        let combine = fresher.map(|members| {
+        let fresher =
+            Some(self.survivor.fresher(&self.callers.exchange.received)).filter(|members| !members.is_empty());
+        let fresher_hint = fresher.map(|members| {
             format!("{members} may have later writes. Take over there, or combine the disks: see `ios recover --help`")
         });
         let time = written.map(|time| format!(", and those after {time} certainly are")).unwrap_or_default();
         let revision = handshake.revision;
-        let damage = is_corrupted.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
-        combine
+        let corruption_warning =
+            is_corrupted.then(|| "this disk is damaged, so a backup or another disk may have more".to_owned());
+        fresher_hint
             .into_iter()
-            .chain(damage)
+            .chain(corruption_warning)
             .chain([format!("this disk ends at revision {revision}. Writes after index {certain} may be lost{time}")])
             .collect()
     }
 
-    /// `is_forced` says whether this start has `--force-new-cluster`.
+    /// Replaces the disk with that of the new cluster, and seals the old one. `is_forced` says whether the member was
+    /// started with `--force-new-cluster`.
     pub fn commit(self, is_forced: bool, add_ancestor: fn(&mut S, ClusterId)) -> Result<(), TakeoverError> {
         let Self { survivor, data, mut directory, callers } = self;
         let node = survivor.handshake.node;

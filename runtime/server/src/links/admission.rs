@@ -10,8 +10,8 @@
 //!   catching up, or it started during a membership change that is not complete yet. In these cases the local member
 //!   may know the other members' hosts only from the file. Afterwards the file is ignored, because the file may still
 //!   list a removed member.
-//! - A host in the setting `admit_hosts`. A member that was down while all others moved cannot tell their new hosts
-//!   from those of strangers, so the operator has to name them.
+//! - A host in the setting `admit_hosts`. A member that was down while all others moved cannot distinguish their new
+//!   hosts from hosts that do not belong to the cluster, so the operator has to name them.
 //! - Both the name of that id and the IP address of the connection, if the member runs with etcd's flags. Its
 //!   installer may move it first, and then update its URL through the member itself. etcd checks only the IP address.
 //!
@@ -41,7 +41,7 @@ pub(super) struct Admission {
     /// From then on the member sees every change, so `former` gets every removed address.
     has_settled: bool,
     pub(super) is_catching_up: bool,
-    /// These may claim any id.
+    /// The hosts from the setting `admit_hosts`. They may claim any id.
     pub(super) extra_hosts: Vec<String>,
     /// The names of the members that run with etcd's flags.
     pub(super) names: BTreeMap<NodeId, String>,
@@ -50,11 +50,10 @@ pub(super) struct Admission {
 impl Admission {
     /// Admits no member until [`Admission::set_members`].
     pub(super) fn new(in_file: BTreeMap<NodeId, String>) -> Self {
-        let (members, former) = Default::default();
         Self {
             in_file,
-            members,
-            former,
+            members: BTreeMap::new(),
+            former: BTreeSet::new(),
             grace_ends_at: None,
             is_changing: false,
             has_settled: false,
@@ -89,13 +88,14 @@ impl Admission {
         self.members.values().any(|address| is_valid_for(host_of(address)))
     }
 
-    /// Checks a peer at `at` that claims the id `peer`. `is_valid_for` says whether its certificate covers a host.
-    pub(super) fn check(&self, peer: NodeId, at: IpAddr, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
+    /// Checks a peer that connects from `ip` and claims the id `peer`. `is_valid_for` says whether its certificate
+    /// covers a host.
+    pub(super) fn check(&self, peer: NodeId, ip: IpAddr, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
         let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
         let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
         let name = self.names.get(&peer).filter(|_| self.members.contains_key(&peer));
-        let has_moved = || name.is_some_and(|name| is_valid_for(name)) && is_valid_for(&at.to_canonical().to_string());
+        let has_moved = || name.is_some_and(|name| is_valid_for(name)) && is_valid_for(&ip.to_canonical().to_string());
         if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(&is_valid_for) || has_moved() {
             return Ok(());
         }
@@ -160,8 +160,8 @@ mod tests {
     fn moved_member_needs_its_own_name_and_its_address() {
         let names = [(0, "zero"), (1, "one"), (2, "removed")].map(|(id, name)| (NodeId(id), name.to_owned()));
         let admission = Admission { names: names.into(), ..voter() };
-        let admits = |id, at: &str, hosts: [&str; 2]| {
-            admission.check(NodeId(id), at.parse().unwrap(), |host| hosts.contains(&host)).is_ok()
+        let admits = |id, ip: &str, hosts: [&str; 2]| {
+            admission.check(NodeId(id), ip.parse().unwrap(), |host| hosts.contains(&host)).is_ok()
         };
         assert!(admits(1, "10.0.0.9", ["one", "10.0.0.9"]) && admits(1, "::ffff:10.0.0.9", ["one", "10.0.0.9"]));
         assert!(!admits(1, "10.0.0.8", ["one", "10.0.0.9"]));

@@ -1,4 +1,4 @@
-//! A new member that knows only peer addresses asks there for the membership.
+//! Lets a new member that knows only peer addresses request the membership of the cluster from them.
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
@@ -12,10 +12,11 @@ use iosdb_net::{
 use mio::{Events, Poll, Token, net::TcpStream};
 use std::{error::Error, net::SocketAddr, time::Duration};
 
-/// The time to resolve a name, and the time for one address to answer.
+/// The timeout for resolving a name, and for the response from one address.
 const TIMEOUT: Nanos = Nanos::secs(3);
 
-/// Asks `members` for their memberships. Also returns why the others gave none. Blocks.
+/// Requests the membership from each of `members`, until one of them knows a leader. Also returns an error message for
+/// each member that sent no membership. Blocks.
 pub fn request_memberships(
     members: &[Addresses],
     tls: Option<&TlsSettings>,
@@ -23,11 +24,16 @@ pub fn request_memberships(
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
     let mut memberships = Vec::new();
     let mut failures = Vec::new();
-    for (peer, is_https) in members.iter().filter_map(|it| Some((it.peer.as_ref()?, it.is_https()))) {
-        match send_request(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
+    for (peer, is_https) in
+        members.iter().filter_map(|addresses| Some((addresses.peer.as_ref()?, addresses.is_https())))
+    {
+        match send_request(
+            peer,
+            certificates.as_ref().filter(|certificates| certificates.dials_with_tls(peer, is_https)),
+        ) {
             Ok(Some(membership)) => memberships.push(*membership),
             Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
-            Err(why) => failures.push(format!("{peer}: {why}")),
+            Err(error) => failures.push(format!("{peer}: {error}")),
         }
         if memberships.last().is_some_and(|membership| membership.leader.is_some()) {
             break;
@@ -39,14 +45,14 @@ pub fn request_memberships(
 type JoinReply = Result<Option<Box<Membership>>, Box<dyn Error>>;
 
 fn send_request(peer: &str, certificates: Option<&Certificates>) -> JoinReply {
-    let mut answer = Err("the name has no address".into());
+    let mut reply = Err("the name has no address".into());
     for address in Address::from(peer).find(Duration::from_nanos(TIMEOUT.0))? {
-        answer = answer.or_else(|_| ask_at(peer, address, certificates));
+        reply = reply.or_else(|_| send_request_to(peer, address, certificates));
     }
-    answer
+    reply
 }
 
-fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) -> JoinReply {
+fn send_request_to(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) -> JoinReply {
     let mut pipe = Pipe::new(TcpStream::connect(address)?);
     if let Some(certificates) = certificates {
         pipe = pipe.with_tls(certificates.session_to(peer)?);
@@ -57,7 +63,7 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
     pipe.register(poller.registry(), Token(0))?;
     let mut stream = PeerStream::new(pipe, &Options::default());
     let mut buffer = ReadBuffer::default();
-    let mut question = Some(ClusterQueryMessage::MembershipRequest);
+    let mut request = Some(ClusterQueryMessage::MembershipRequest);
     let deadline = clock.now() + TIMEOUT;
     let mut is_connected = false;
     while clock.now() < deadline {
@@ -70,7 +76,7 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
         }
         let mut received = Vec::new();
         let read = stream.read(clock.now(), true, &mut buffer, &mut received);
-        let tls = stream.pipe.tls().filter(|tls| tls.identifies());
+        let tls = stream.pipe.tls().filter(|tls| tls.is_authenticated());
         if tls.is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
@@ -80,8 +86,8 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
             return Ok(membership.clone());
         }
         read?;
-        if let Some(question) = question.take_if(|_| !stream.pipe.is_handshaking()) {
-            stream.push_cluster_query(question);
+        if let Some(request) = request.take_if(|_| !stream.pipe.is_handshaking()) {
+            stream.push_cluster_query(request);
         }
         stream.pipe.flush()?;
     }

@@ -1,7 +1,8 @@
-//! Shows a new member on loopback whether anyone will dial it, so that it need not wait to find out.
+//! Lets a new member on a loopback address check whether any running member will dial it, so that it need not wait to
+//! find out.
 //!
-//! Whoever dials a loopback address also binds it as a UDP port, which carries no traffic. Any number of members can
-//! share that port, and the kernel frees it when the last one ends.
+//! A member that dials a loopback address also binds that address as a UDP port, which carries no traffic. Any number
+//! of members can share that port, and the kernel frees it when the last of them exits.
 
 use iosdb_net::names::{host_of, is_loopback};
 use socket2::{Domain, Socket, Type};
@@ -10,13 +11,13 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4, UdpSocket},
 };
 
-/// Says for as long as it lives that a member dials an address.
+/// While this value exists, other processes can see that a member dials an address.
 pub(crate) struct Marker {
     _socket: Socket,
 }
 
 impl Marker {
-    /// `None` unless `address` is on loopback.
+    /// Marks `address` as dialed. Returns `None` if it is not a loopback address, or cannot be bound.
     pub(crate) fn set(address: &str) -> Option<Self> {
         let port = udp_port(address)?;
         let bind = || {
@@ -25,7 +26,7 @@ impl Marker {
             socket.bind(&port.into())?;
             io::Result::Ok(Self { _socket: socket })
         };
-        // Whatever refuses this port also refuses it to `nobody_dials`.
+        // A failure is harmless: whatever prevents binding this port also makes `nobody_dials` return false.
         bind().inspect_err(|error| tracing::debug!(address, %error, "cannot mark the address of a peer")).ok()
     }
 }
@@ -35,7 +36,7 @@ pub(crate) fn nobody_dials(address: &str) -> bool {
     udp_port(address).is_some_and(|port| UdpSocket::bind(port).is_ok())
 }
 
-/// `localhost` and `::1` share the port of `127.0.0.1`.
+/// The UDP port that marks a loopback address. `localhost` and `::1` share the port of `127.0.0.1`.
 fn udp_port(address: &str) -> Option<SocketAddrV4> {
     let port = address.rsplit_once(':')?.1.parse().ok().filter(|_| is_loopback(address))?;
     Some(SocketAddrV4::new(host_of(address).parse().unwrap_or(Ipv4Addr::LOCALHOST), port))
@@ -46,8 +47,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_marked_until_its_last_dialer_ends() {
-        // No other test has this host, and the kernel hands out no such port.
+    fn an_address_is_marked_until_its_last_dialer_exits() {
+        // No other test uses this host, and the kernel does not assign such a low port automatically.
         let address = "127.255.0.102:2380";
         let [first, second] = [(); 2].map(|()| Marker::set(address).unwrap());
         drop(first);

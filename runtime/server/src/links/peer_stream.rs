@@ -1,5 +1,5 @@
 //! The TCP connection of a link between members. Control frames are queued for the socket at once. Bulk frames wait in
-//! an [`iosdb_core::wire::Outbox`], and are sent in pieces, so that they delay control frames only briefly.
+//! an [`iosdb_core::wire::Outbox`], and are sent in chunks, so that they delay control frames only briefly.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -35,7 +35,7 @@ pub(super) struct PeerStream {
     bytes_before_hello: usize,
     unsent_bytes_max: usize,
     reader: LinkReader,
-    /// The queued bulk frames, each as a list of chunks.
+    /// The queued bulk frames, each as a list of buffers.
     outbox: Outbox<Arc<[Bytes]>>,
 }
 
@@ -51,7 +51,7 @@ impl PeerStream {
         }
     }
 
-    /// Queues a control frame for the socket. Returns false if there is no room for it.
+    /// Queues a control frame for the socket. Returns false if the queue is full.
     pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
         let has_capacity = self.pipe.queued() < self.unsent_bytes_max;
         if has_capacity {
@@ -60,26 +60,26 @@ impl PeerStream {
         has_capacity
     }
 
-    /// Queues a short message for the driver at the other end, if there is room.
+    /// Queues a short message for the driver at the other end, unless the queue is full.
     pub(super) fn push_cluster_query(&mut self, message: ClusterQueryMessage) {
         let message = PeerMessage::ClusterQuery(Box::new(message));
         self.push_control(Encoder::default().encode(&message).expect("a short message fits into a frame"));
     }
 
-    /// Answers a client that has connected to the peer port by mistake, before the connection is closed. The answer is
-    /// an arbitrary peer message: from the kind of the frame, the client can tell that it used the wrong port. If the
-    /// connection were closed silently, the port would look to the client like a proxy whose member is down.
-    /// In the same way, a member with another version of the frames learns this version.
+    /// Responds to a client that has connected to the peer port by mistake, before the connection is closed. The
+    /// response is an arbitrary peer message: from the kind of the frame, the client can tell that it used the wrong
+    /// port. If the connection were closed silently, the port would look to the client like a proxy whose member is
+    /// down. In the same way, a member with another version of the frame format learns this member's version.
     pub(super) fn reject(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() };
         if let Ok(chunks) = Encoder::default().encode(&message) {
             self.pipe.push_chunks(chunks);
-            // If this fails, the client only sees the end of the connection.
+            // If this fails, the client only sees that the connection is closed.
             let _ = self.pipe.flush();
         }
     }
 
-    /// Queues a bulk frame. Returns false if there is no room for it.
+    /// Queues a bulk frame. Returns false if the queue is full.
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
         let has_capacity = self.pipe.queued() < self.unsent_bytes_max && self.outbox.push(chunks.clone(), length);
@@ -89,16 +89,16 @@ impl PeerStream {
 
     /// Queues as much bulk data for the socket as the send window permits.
     fn release_bulk(&mut self, now: Time) {
-        while let Some(piece) = self.outbox.next(now) {
-            self.pipe.push(Encoded::Contiguous(&piece.head()));
-            let mut to_skip = piece.range.start;
-            let mut remaining = piece.range.len();
-            for chunk in piece.frame.as_deref().unwrap_or_default() {
-                let start = to_skip.min(chunk.len());
-                let length = remaining.min(chunk.len() - start);
-                self.pipe.push_chunks(&[chunk.slice(start..start + length)]);
-                to_skip = to_skip - start;
-                remaining = remaining - length;
+        while let Some(chunk) = self.outbox.next(now) {
+            self.pipe.push(Encoded::Contiguous(&chunk.head()));
+            let mut to_skip = chunk.range.start;
+            let mut remaining = chunk.range.len();
+            for buffer in chunk.frame.as_deref().unwrap_or_default() {
+                let start = to_skip.min(buffer.len());
+                let length = remaining.min(buffer.len() - start);
+                self.pipe.push_chunks(&[buffer.slice(start..start + length)]);
+                to_skip -= start;
+                remaining -= length;
             }
         }
     }
@@ -106,8 +106,8 @@ impl PeerStream {
     /// Reads from the socket, and appends the resulting events to `events`. One call reads at most as many bytes as a
     /// connection may read in one iteration of the event loop.
     ///
-    /// A peer that is not identified yet must begin with a whole message, not with a piece of bulk data. Otherwise an
-    /// unknown sender could send pieces until the acknowledgements for them fill the send queue.
+    /// A peer that is not identified yet must begin with a whole message, not with a chunk of bulk data. Otherwise an
+    /// unknown sender could send chunks until the acknowledgements for them fill the send queue.
     pub(super) fn read(
         &mut self,
         now: Time,
@@ -116,7 +116,7 @@ impl PeerStream {
         events: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox, bytes_before_hello, .. } = self;
-        let mut acks_owed = 0;
+        let mut acks_to_send = 0;
         let mut transfer_reported = false;
         let mut budget = usize::MAX;
         let scratch = if is_identified { &mut buffer.scratch[..] } else { &mut buffer.scratch[..HELLO_BYTES_MAX] };
@@ -131,7 +131,7 @@ impl PeerStream {
                     }
                     _ if !is_identified => return Err(StreamError::Frame(FrameError::Chunk)),
                     Received::Chunk { wants_ack, has_backlog } => {
-                        acks_owed += usize::from(wants_ack);
+                        acks_to_send += usize::from(wants_ack);
                         has_backlog
                     }
                     Received::Ack(ack) => outbox.on_ack(now, ack),
@@ -149,10 +149,10 @@ impl PeerStream {
             Ok(())
         });
         self.last_read_bytes = usize::MAX - budget;
-        // A correct peer waits for the acknowledgements of its pieces, so the send queue can exceed this limit only if
+        // A correct peer waits for the acknowledgements of its chunks, so the send queue can exceed this limit only if
         // the peer reads nothing.
         if self.pipe.queued() < 4 * self.unsent_bytes_max {
-            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&ChunkAck::new(now).bytes())));
+            (0..acks_to_send).for_each(|_| self.pipe.push(Encoded::Contiguous(&ChunkAck::new(now).bytes())));
             self.release_bulk(now);
         }
         read

@@ -33,14 +33,14 @@ struct Peer {
 struct Outage {
     since: Time,
     /// Why the last attempt to connect failed.
-    why: String,
+    reason: String,
     warn_at: Time,
     is_logged: bool,
 }
 
 impl Outage {
-    fn new(now: Time, why: &str) -> Self {
-        Self { since: now, why: why.to_owned(), warn_at: now + GRACE_PERIOD, is_logged: false }
+    fn new(now: Time, reason: &str) -> Self {
+        Self { since: now, reason: reason.to_owned(), warn_at: now + GRACE_PERIOD, is_logged: false }
     }
 }
 
@@ -56,18 +56,18 @@ impl Reachability {
             known.address = address;
             return;
         }
-        let why =
+        let reason =
             if address.is_some() { "the first connection attempt is in progress" } else { "it has not connected" };
         self.peers
-            .insert(peer, Peer { address, outage: Some(Outage::new(now, why)), log_limiter: LogLimiter::default() });
+            .insert(peer, Peer { address, outage: Some(Outage::new(now, reason)), log_limiter: LogLimiter::default() });
     }
 
     /// Records that a link broke, or an attempt to connect failed.
-    pub(super) fn record_failure(&mut self, now: Time, peer: NodeId, why: &str) {
+    pub(super) fn record_failure(&mut self, now: Time, peer: NodeId, reason: &str) {
         let Some(peer) = self.peers.get_mut(&peer) else { return };
         match &mut peer.outage {
-            Some(outage) => why.clone_into(&mut outage.why),
-            None => peer.outage = Some(Outage::new(now, why)),
+            Some(outage) => reason.clone_into(&mut outage.reason),
+            None => peer.outage = Some(Outage::new(now, reason)),
         }
     }
 
@@ -98,7 +98,7 @@ impl Reachability {
             outage.is_logged = true;
             logged.push(*id);
             let away_s = duration.0 / 1_000_000_000;
-            let error = &outage.why;
+            let error = &outage.reason;
             match &peer.address {
                 Some(address) => {
                     tracing::warn!(peer = %id, address, error, away_s, "a member cannot be reached; trying again");
@@ -123,7 +123,7 @@ mod tests {
 
     /// Seconds at which lines were logged, if [`Reachability::warn`] is called every second.
     fn logged_at(reachability: &mut Reachability, seconds: std::ops::Range<u64>) -> Vec<u64> {
-        let is_logged = |at: &u64| !reachability.warn(START + Nanos::secs(*at)).is_empty();
+        let is_logged = |second: &u64| !reachability.warn(START + Nanos::secs(*second)).is_empty();
         seconds.filter(is_logged).collect()
     }
 

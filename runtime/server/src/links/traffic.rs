@@ -52,7 +52,7 @@ impl Traffic {
         }
     }
 
-    pub(super) fn of(&mut self, peer: NodeId) -> &mut PeerTraffic {
+    pub(super) fn of_peer(&mut self, peer: NodeId) -> &mut PeerTraffic {
         self.peers.entry(peer).or_insert_with(|| {
             // Format the id as `etcdctl member list` does.
             let [to, from] = ["To", "From"].map(|label| [(label, format!("{:x}", member_id(peer)))]);
@@ -71,7 +71,7 @@ impl Traffic {
     /// is still being timed.
     pub(crate) fn heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
         for peer in to.iter() {
-            let timed = &mut self.of(peer).timed_heartbeat;
+            let timed = &mut self.of_peer(peer).timed_heartbeat;
             if timed.is_none_or(|(timed_view, ..)| timed_view != view) {
                 *timed = Some((view, round, now));
             }
@@ -81,7 +81,7 @@ impl Traffic {
     /// Records the round-trip time if the peer acknowledges the heartbeat that is being timed. If the peer acknowledges
     /// a later heartbeat first, the timed heartbeat counts as lost, and nothing is recorded.
     pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
-        let peer = self.of(from);
+        let peer = self.of_peer(from);
         let is_acked_or_lost = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;
         if let Some((_, timed_round, sent_at)) = peer.timed_heartbeat.take_if(is_acked_or_lost)
             && timed_round == round

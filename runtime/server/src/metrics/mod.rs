@@ -81,7 +81,8 @@ impl Registry {
         self.add(name, help, Sampled(sample));
     }
 
-    /// The page `/metrics`, in the format [`CONTENT_TYPE`]. `computed` has metrics of this scrape only.
+    /// The page `/metrics`, in the format [`CONTENT_TYPE`]. `computed` holds further metrics that the caller has
+    /// computed for this scrape.
     pub fn render(&self, diagnostics: &Diagnostics, computed: &Registry) -> String {
         let mut page = String::with_capacity(16 << 10);
         for registry in [&diagnostics.metrics(), computed, self] {
@@ -107,8 +108,8 @@ impl Registry {
 }
 
 /// A duration in seconds, the unit that Prometheus expects.
-pub(crate) fn seconds(span: Nanos) -> f64 {
-    span.0 as f64 / 1e9
+pub(crate) fn seconds(duration: Nanos) -> f64 {
+    duration.0 as f64 / 1e9
 }
 
 /// A histogram with the buckets of the node's latency histograms, plus two buckets for shorter times. Prometheus never

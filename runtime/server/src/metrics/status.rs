@@ -13,93 +13,107 @@ type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    ("ios_member_id", |it| it.report.status.node.0.into(), "The id of this member"),
-    ("ios_member_starts_total", |it| it.report.status.incarnation.0, "Starts of this member on its data directory"),
-    ("ios_members", |it| it.report.status.members.len() as u64, "Members of the cluster"),
+    ("ios_member_id", |diagnostics| diagnostics.report.status.node.0.into(), "The id of this member"),
+    ("ios_member_starts_total", |diagnostics| diagnostics.report.status.incarnation.0,
+        "Starts of this member on its data directory"),
+    ("ios_members", |diagnostics| diagnostics.report.status.members.len() as u64, "Members of the cluster"),
     ("ios_peers_connected", peers_connected, "Other members to which this member is connected"),
     ("ios_failures_survived", failures_survived,
         "How many more members may fail, whichever they are. Only the leader knows which members are far behind"),
     ("ios_addresses_checksum", addresses_checksum,
         "A checksum of the addresses of all members. It should be equal at all members"),
-    ("ios_has_leader", |it| it.report.status.leader.is_some().into(), "1 if this member leads or follows a leader"),
-    ("ios_view", |it| it.report.status.view.round, "The view, like a term in Raft. Every election raises it"),
+    ("ios_has_leader", |diagnostics| diagnostics.report.status.leader.is_some().into(),
+        "1 if this member leads or follows a leader"),
+    ("ios_view", |diagnostics| diagnostics.report.status.view.round,
+        "The view, like a term in Raft. Every election raises it"),
 
-    ("ios_commit_index", |it| it.report.status.commit_index.0,
+    ("ios_commit_index", |diagnostics| diagnostics.report.status.commit_index.0,
         "The last log index that this member knows to be committed"),
-    ("ios_applied_index", |it| it.report.status.applied.0,
+    ("ios_applied_index", |diagnostics| diagnostics.report.status.applied.0,
         "The last log index that is applied. A member that lags behind the others is slow or partitioned"),
-    ("ios_last_log_index", |it| it.report.status.last.0, "The last log index that this member stores"),
-    ("ios_log_entries", |it| it.report.kept.used, "Entries in the log"),
-    ("ios_log_entries_limit", |it| it.report.kept.limit,
+    ("ios_last_log_index", |diagnostics| diagnostics.report.status.last.0,
+        "The last log index that this member stores"),
+    ("ios_log_entries", |diagnostics| diagnostics.report.kept.used, "Entries in the log"),
+    ("ios_log_entries_limit", |diagnostics| diagnostics.report.kept.limit,
         "The setting `length`. With this many log entries, the leader refuses writes until a snapshot is complete"),
-    ("ios_log_entries_missing", |it| it.report.status.unknown,
+    ("ios_log_entries_missing", |diagnostics| diagnostics.report.status.unknown,
         "Log entries that the disk lost and that are still to be fetched from other members"),
-    ("ios_log_incomplete", |it| it.report.status.log_incomplete.into(),
+    ("ios_log_incomplete", |diagnostics| diagnostics.report.status.log_incomplete.into(),
         "1 while the member repairs a log that has lost an unknown number of entries"),
 
-    ("ios_revision", |it| it.report.status.revision.0, "The revision of the store"),
-    ("ios_keys", |it| it.report.usage.keys, "Keys in the store"),
-    ("ios_leases", |it| it.report.usage.leases, "Leases in the store"),
-    ("ios_state_bytes", |it| it.report.usage.state.used, "Memory of all keys, values and leases"),
-    ("ios_state_quota_bytes", |it| it.report.usage.state.limit,
+    ("ios_revision", |diagnostics| diagnostics.report.status.revision.0, "The revision of the store"),
+    ("ios_keys", |diagnostics| diagnostics.report.usage.keys, "Keys in the store"),
+    ("ios_leases", |diagnostics| diagnostics.report.usage.leases, "Leases in the store"),
+    ("ios_state_bytes", |diagnostics| diagnostics.report.usage.state.used, "Memory of all keys, values and leases"),
+    ("ios_state_quota_bytes", |diagnostics| diagnostics.report.usage.state.limit,
         "The quota of the smallest voter, above which writes that add data are refused; 0 if there is none"),
-    ("ios_history_bytes", |it| it.report.usage.history.used, "Memory of earlier versions of keys"),
-    ("ios_history_limit_bytes", |it| it.report.usage.history.limit,
+    ("ios_history_bytes", |diagnostics| diagnostics.report.usage.history.used, "Memory of earlier versions of keys"),
+    ("ios_history_limit_bytes", |diagnostics| diagnostics.report.usage.history.limit,
         "The size at which the oldest versions are compacted"),
 
-    ("ios_sessions", |it| it.report.status.sessions, "Open sessions of clients, in the whole cluster"),
-    ("ios_requests_queued", |it| it.report.queued.used,
+    ("ios_sessions", |diagnostics| diagnostics.report.status.sessions,
+        "Open sessions of clients, in the whole cluster"),
+    ("ios_requests_queued", |diagnostics| diagnostics.report.queued.used,
         "Writes that wait for a log index. This number stays above zero only under overload"),
-    ("ios_client_connections", |it| it.report.host.clients.used,
+    ("ios_client_connections", |diagnostics| diagnostics.report.host.clients.used,
         "Client connections at all addresses, out of `clients_max`"),
-    ("ios_client_buffer_bytes", |it| it.report.host.client_memory.used,
+    ("ios_client_buffer_bytes", |diagnostics| diagnostics.report.host.client_memory.used,
         "Memory for incomplete requests and unsent responses, out of `clients_memory`"),
-    ("ios_client_connections_refused_total", |it| it.rejections.connections,
+    ("ios_client_connections_refused_total", |diagnostics| diagnostics.rejections.connections,
         "Connections that were refused because of `clients_max` or the limit of open files"),
-    ("ios_client_connections_out_of_memory_total", |it| it.rejections.out_of_memory,
+    ("ios_client_connections_out_of_memory_total", |diagnostics| diagnostics.rejections.out_of_memory,
         "Connections that were closed because `clients_memory` was used up"),
 
-    ("ios_disk_writable", |it| (it.report.host.storage == Storage::Writable).into(),
+    ("ios_disk_writable", |diagnostics| (diagnostics.report.host.storage == Storage::Writable).into(),
         "1 if the data directory accepts writes; 0 if its disk is full, read-only or hangs, or the directory is gone"),
-    ("ios_data_directory_gone", |it| matches!(it.report.host.storage, Storage::Gone(_)).into(),
+    ("ios_data_directory_gone", |diagnostics| matches!(diagnostics.report.host.storage, Storage::Gone(_)).into(),
         "1 if the data directory was deleted, replaced or unmounted. The member's data is then in memory only, so do \
          not stop the member before other members have the data"),
-    ("ios_disk_free_bytes", |it| it.report.host.disk.limit.saturating_sub(it.report.host.disk.used),
+    ("ios_disk_free_bytes",
+        |diagnostics| diagnostics.report.host.disk.limit.saturating_sub(diagnostics.report.host.disk.used),
         "Free space of the file system that holds the data directory"),
-    ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
-    ("ios_scrub_passes_total", |it| it.report.scrub.passes, "Complete passes of the scrubber over files and memory"),
-    ("ios_scrub_damaged_files_total", |it| it.report.scrub.found,
+    ("ios_disk_size_bytes", |diagnostics| diagnostics.report.host.disk.limit,
+        "Size of the file system that holds the data directory"),
+    ("ios_scrub_passes_total", |diagnostics| diagnostics.report.scrub.passes,
+        "Complete passes of the scrubber over files and memory"),
+    ("ios_scrub_damaged_files_total", |diagnostics| diagnostics.report.scrub.found,
         "Files that the running member has found damaged or missing. It repairs them, but its disk may be failing"),
 
-    ("etcd_server_has_leader", |it| it.report.status.leader.is_some().into(), "The same as `ios_has_leader`"),
-    ("etcd_server_is_leader", |it| (it.report.status.role == ReportedRole::Leader).into(), "1 if this member leads"),
-    ("etcd_server_is_learner", |it| (it.report.status.role == ReportedRole::Learner).into(),
+    ("etcd_server_has_leader", |diagnostics| diagnostics.report.status.leader.is_some().into(),
+        "The same as `ios_has_leader`"),
+    ("etcd_server_is_leader", |diagnostics| (diagnostics.report.status.role == ReportedRole::Leader).into(),
+        "1 if this member leads"),
+    ("etcd_server_is_learner", |diagnostics| (diagnostics.report.status.role == ReportedRole::Learner).into(),
         "1 if this member has no vote"),
-    ("etcd_debugging_mvcc_keys_total", |it| it.report.usage.keys, "The same as `ios_keys`"),
-    ("etcd_debugging_mvcc_current_revision", |it| it.report.status.revision.0, "The same as `ios_revision`"),
-    ("etcd_debugging_mvcc_compact_revision", |it| it.compacted.0,
+    ("etcd_debugging_mvcc_keys_total", |diagnostics| diagnostics.report.usage.keys, "The same as `ios_keys`"),
+    ("etcd_debugging_mvcc_current_revision", |diagnostics| diagnostics.report.status.revision.0,
+        "The same as `ios_revision`"),
+    ("etcd_debugging_mvcc_compact_revision", |diagnostics| diagnostics.compacted.0,
         "The revision of the last compaction; 0 before the first"),
-    ("etcd_debugging_mvcc_db_compaction_keys_total", |it| it.activity.compacted_changes,
+    ("etcd_debugging_mvcc_db_compaction_keys_total", |diagnostics| diagnostics.activity.compacted_changes,
         "Changes of keys that compactions have removed from the history of the cluster"),
-    ("etcd_debugging_mvcc_watcher_total", |it| it.watches.open, "Open watches of all clients of this member"),
-    ("etcd_debugging_mvcc_slow_watcher_total", |it| it.watches.behind,
+    ("etcd_debugging_mvcc_watcher_total", |diagnostics| diagnostics.watches.open,
+        "Open watches of all clients of this member"),
+    ("etcd_debugging_mvcc_slow_watcher_total", |diagnostics| diagnostics.watches.behind,
         "Watches that lag behind the revision of this member"),
-    ("etcd_debugging_lease_granted_total", |it| it.activity.granted_leases,
+    ("etcd_debugging_lease_granted_total", |diagnostics| diagnostics.activity.granted_leases,
         "Grants of leases that this process has applied"),
-    ("etcd_debugging_server_lease_expired_total", |it| it.activity.expired_leases,
+    ("etcd_debugging_server_lease_expired_total", |diagnostics| diagnostics.activity.expired_leases,
         "Expiries of leases that this process has applied. In etcd, only the leader counts them"),
-    ("etcd_server_proposals_committed_total", |it| it.report.status.commit_index.0,
+    ("etcd_server_proposals_committed_total", |diagnostics| diagnostics.report.status.commit_index.0,
         "The same as `ios_commit_index`. Unlike in etcd, a log entry holds a batch of writes"),
-    ("etcd_server_proposals_applied_total", |it| it.report.status.applied.0, "The same as `ios_applied_index`"),
-    ("etcd_server_proposals_pending", |it| it.report.status.last.0.saturating_sub(it.report.status.commit_index.0),
+    ("etcd_server_proposals_applied_total", |diagnostics| diagnostics.report.status.applied.0,
+        "The same as `ios_applied_index`"),
+    ("etcd_server_proposals_pending",
+        |diagnostics| diagnostics.report.status.last.0.saturating_sub(diagnostics.report.status.commit_index.0),
         "Entries at the end of this member's log that it does not know to be committed"),
-    ("etcd_mvcc_db_total_size_in_bytes", |it| it.report.usage.database_bytes(),
+    ("etcd_mvcc_db_total_size_in_bytes", |diagnostics| diagnostics.report.usage.database_bytes(),
         "The size that the quota limits: the same as `ios_state_bytes`, but at least 1"),
-    ("etcd_mvcc_db_total_size_in_use_in_bytes", |it| it.report.usage.database_bytes(),
+    ("etcd_mvcc_db_total_size_in_use_in_bytes", |diagnostics| diagnostics.report.usage.database_bytes(),
         "The same as the total size, because no free space counts against the quota"),
 ];
 
-/// etcd has given these gauges the names of counters.
+/// These metrics are gauges although their names end with `_total`, because etcd names them so.
 const GAUGES_NAMED_TOTAL: [&str; 3] =
     ["etcd_debugging_mvcc_keys_total", "etcd_debugging_mvcc_watcher_total", "etcd_debugging_mvcc_slow_watcher_total"];
 
@@ -145,7 +159,8 @@ impl Diagnostics {
             "role",
             ReportedRole::ALL.map(|role| (label(role), flag(role == status.role))),
         );
-        let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
+        let conditions =
+            conditions::ALL.iter().map(|condition| (condition.name, flag(condition.describe(report).is_some())));
         let help = "1 while the member has the named condition, such as `disk-full`. The runbook lists all conditions";
         registry.labeled("ios_condition", help, "name", conditions);
 
@@ -153,12 +168,14 @@ impl Diagnostics {
         registry.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
         let time = ConstGauge::new(host.unix_ns as f64 / 1e9);
         registry.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
-        let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
+        let expiry = ConstGauge::new(
+            host.certificate.as_ref().map_or(f64::INFINITY, |certificate| certificate.not_after as f64),
+        );
         let help = "The earliest expiry in the certificate chain in use, as a Unix time; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
-        let backup = report.usage.backup.filter(|it| it.time.is_known());
+        let backup = report.usage.backup.filter(|backup| backup.time.is_known());
         let now = status.time_of_day;
-        let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
+        let age = ConstGauge::new(backup.map_or(f64::INFINITY, |backup| now.since(backup.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
         let age = ConstGauge::new(report.scrub.age.map_or(f64::INFINITY, super::seconds));
@@ -166,12 +183,14 @@ impl Diagnostics {
         registry.add("ios_scrub_age_seconds", help, age);
         // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make those
         // alerts fire.
-        let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);
+        let quota =
+            Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |limit| limit as f64);
         let help = "The quota `max_state_bytes`; `+Inf` if there is none";
         registry.add("etcd_server_quota_backend_bytes", help, ConstGauge::new(quota));
 
         let Latencies { writes, reads, sessions } = self.latencies.clone();
-        let kinds = [("write", writes), ("read", reads), ("session", sessions)].map(|(kind, it)| (kind, Latency(it)));
+        let kinds = [("write", writes), ("read", reads), ("session", sessions)]
+            .map(|(kind, histogram)| (kind, Latency(histogram)));
         let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
         registry.labeled("ios_request_duration_seconds", help, "kind", kinds);
         registry

@@ -11,11 +11,11 @@ use iosdb_core::WatchStatus;
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The maximum number of connections, and of watches, in a member's answer to the survey. The limit is needed
-/// because the answer must fit into the header of a frame.
+/// The maximum number of connections, and of watches, in a member's reply to the cluster-wide query. The limit is
+/// needed because the reply must fit into the header of a frame.
 const ROWS_MAX: usize = 500;
 
-/// This member's part of the survey: the encoded lists of those connections and watches that `viewer` may see.
+/// This member's part of the result: the encoded lists of those connections and watches that `viewer` may see.
 pub(crate) fn part<'w>(
     mut connections: Vec<ConnectionStatus>,
     watches: impl Iterator<Item = WatchStatus<'w>>,
@@ -28,12 +28,13 @@ pub(crate) fn part<'w>(
     // The node sees an etcd watch on an internal connection of the gateway, not on the client's connection. So
     // watches are matched to clients by the caller's address.
     let mut watches_by_address = BTreeMap::new();
-    for run in watches.chunk_by(|one, other| one.caller == other.caller) {
+    for run in watches.chunk_by(|previous, next| previous.caller == next.caller) {
         *watches_by_address.entry(run[0].caller.borrowed().address()).or_insert(0) += run.len() as u64;
     }
     keep_first(&mut connections, ROWS_MAX, |connection| (Reverse(connection.unsent_bytes), connection.idle));
     keep_first(&mut watches, ROWS_MAX, |watch| Reverse(watch.behind));
-    let watches_of = |it: &ConnectionStatus| *watches_by_address.get(&it.caller.borrowed().address()).unwrap_or(&0);
+    let watches_of =
+        |status: &ConnectionStatus| *watches_by_address.get(&status.caller.borrowed().address()).unwrap_or(&0);
     let connections = connections.iter().map(|status| connection(status, watches_of(status))).collect();
     let watches = watches.iter().map(|status| watch(status, viewer)).collect();
     ClientsResponse { connections, watches, connection_count, watch_count, missing: Vec::new() }.encode_to_vec()
@@ -41,17 +42,19 @@ pub(crate) fn part<'w>(
 
 /// Merges the parts of all members into one encoded response.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
-    let mut all = ClientsResponse::default();
-    all.missing = decode_parts(parts, |member, part: ClientsResponse| {
+    let mut merged = ClientsResponse::default();
+    merged.missing = decode_parts(parts, |member, part: ClientsResponse| {
         let connections = part.connections.into_iter();
-        all.connections.extend(connections.map(|it| ClientConnection { member: member.clone(), ..it }));
-        all.watches.extend(part.watches.into_iter().map(|it| ClientWatch { member: member.clone(), ..it }));
-        all.connection_count = all.connection_count.saturating_add(part.connection_count);
-        all.watch_count = all.watch_count.saturating_add(part.watch_count);
+        merged
+            .connections
+            .extend(connections.map(|connection| ClientConnection { member: member.clone(), ..connection }));
+        merged.watches.extend(part.watches.into_iter().map(|watch| ClientWatch { member: member.clone(), ..watch }));
+        merged.connection_count = merged.connection_count.saturating_add(part.connection_count);
+        merged.watch_count = merged.watch_count.saturating_add(part.watch_count);
     });
-    all.connections.sort_by_key(|connection| (Reverse(connection.unsent_bytes), connection.idle_ms));
-    all.watches.sort_by_key(|watch| Reverse(watch.behind));
-    all.encode_to_vec()
+    merged.connections.sort_by_key(|connection| (Reverse(connection.unsent_bytes), connection.idle_ms));
+    merged.watches.sort_by_key(|watch| Reverse(watch.behind));
+    merged.encode_to_vec()
 }
 
 fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
@@ -72,15 +75,15 @@ fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
 
 fn watch(status: &WatchStatus<'_>, viewer: &Viewer<'_>) -> ClientWatch {
     let caller = status.caller.borrowed();
-    let is_readable = (viewer.may)(iosdb_core::permissions::Action::Watch(status.request));
+    let is_readable = (viewer.is_allowed)(iosdb_core::permissions::Action::Watch(status.request));
     let summary = (viewer.vocabulary.watch)(status.request).filter(|_| is_readable);
     ClientWatch {
         member: String::new(),
         user: or_empty(caller.user()),
         address: or_empty(caller.address()),
         program: or_empty(caller.program()),
-        key: Bytes::copy_from_slice(shortened(summary.and_then(|it| it.key).unwrap_or_default())),
-        is_range: summary.is_some_and(|it| it.is_range),
+        key: Bytes::copy_from_slice(shortened(summary.and_then(|summary| summary.key).unwrap_or_default())),
+        is_range: summary.is_some_and(|summary| summary.is_range),
         is_hidden: summary.is_none(),
         behind: status.behind,
     }

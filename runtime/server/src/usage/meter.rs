@@ -5,7 +5,7 @@
 //! meter must *follow* a request: decode it, and remember it until its response is sent. Following every request of a
 //! busy client would be too slow, so those counts are estimated from a random sample.
 
-use super::{Summary, Vocabulary, levels, shortened, sketch::Sketch};
+use super::{Summary, Vocabulary, key_prefixes, shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
     Caller, CallerRef, ConnectionId, Nanos, Principal, Time,
@@ -53,9 +53,10 @@ pub(super) struct Counts {
     pub(super) latency_max_us: u64,
 }
 
-/// The counts for the period of length `span` that ends now. Each client is represented by one of its recent requests.
+/// The counts for the period of length `period` that ends now. Each client is represented by one of its recent
+/// requests.
 pub(crate) struct Totals {
-    pub(super) span: Nanos,
+    pub(super) period: Nanos,
     pub(super) clients: Vec<(Arc<Sample>, Counts)>,
     pub(super) prefixes: Vec<(Box<[u8]>, Counts)>,
 }
@@ -95,7 +96,9 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn new(now: Time, seed: u64, vocabulary: Vocabulary) -> Self {
-        let (windows, followed, heaviest) = Default::default();
+        let windows = Default::default();
+        let followed = HashTable::new();
+        let heaviest = None;
         Self { seed, vocabulary, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
     }
 
@@ -117,8 +120,8 @@ impl Meter {
         let (is_write, bytes) = match &request.body {
             Body::Write { payload, .. } => (true, payload.len()),
             Body::Read { payload, .. } | Body::Watch { payload, .. } => (false, payload.len()),
-            // These messages are not counted, because they only set up a connection or refer to an earlier request.
-            // `ios top` does not count its own surveys either.
+            // These messages are not counted, because they only set up a connection or refer to an earlier request. The
+            // cluster-wide queries of `ios top` itself are not counted either.
             Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::ClusterQuery(_)) => return,
             Body::Register
@@ -234,7 +237,7 @@ impl Meter {
         }
     }
 
-    /// Returns the request that probably took longest, among the followed requests that were answered since the last
+    /// Returns the request that probably took longest, among the followed requests that got a response since the last
     /// call. A range request ranks above any other request. Among requests of equal rank, the one with the longest
     /// reply wins.
     pub(crate) fn take_heaviest(&mut self) -> Option<Arc<Sample>> {
@@ -245,7 +248,7 @@ impl Meter {
         self.advance(now);
         let [current, previous] = &self.windows;
         Totals {
-            span: (now + WINDOW.times(2)).since(self.window_end).min(now.since(self.started_at)),
+            period: (now + WINDOW.times(2)).since(self.window_end).min(now.since(self.started_at)),
             clients: sum(&current.clients, &previous.clients),
             prefixes: sum(&current.prefixes, &previous.prefixes),
         }
@@ -325,12 +328,12 @@ impl Sample {
         self.key.as_ref().map(|key| key.escape_ascii().to_string())
     }
 
-    /// The prefixes under which the request is counted. If [`levels`] finds no prefix in the request's key, the request
-    /// is counted under the empty prefix.
+    /// The prefixes under which the request is counted. If [`key_prefixes`] finds no prefix in the request's key, the
+    /// request is counted under the empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
-            let mut levels = levels(key).take(LEVELS_MAX);
-            [levels.next().unwrap_or_default()].into_iter().chain(levels)
+            let mut prefixes = key_prefixes(key).take(LEVELS_MAX);
+            [prefixes.next().unwrap_or_default()].into_iter().chain(prefixes)
         })
     }
 }

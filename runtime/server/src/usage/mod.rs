@@ -1,8 +1,8 @@
 //! The data of `ios top` and `ios clients`, which show who uses this member. No code here has a clock or a socket.
 //!
-//! Each member computes its answer to a [survey](crate::cluster_query), called its *part*. The member that received the
-//! client's request *merges* the parts. Parts and results are the messages of `usage.proto`, so members of different
-//! versions can read each other's parts.
+//! Each member computes its reply to a [cluster-wide query](crate::cluster_query), called its *part*. The member that
+//! received the client's request *merges* the parts. Parts and results are the messages of `usage.proto`, so members of
+//! different versions can read each other's parts.
 
 pub(crate) mod connections;
 mod meter;
@@ -43,7 +43,8 @@ pub struct Vocabulary {
     pub watch: fn(&[u8]) -> Option<Summary<'_>>,
     /// Whether a reply counts as an error.
     pub is_rejection: fn(&[u8]) -> bool,
-    /// A watch of this key, or of all keys with this prefix. Who may open it, may see these keys in the statistics.
+    /// These two functions encode a watch of a key, or of all keys with a prefix. A caller who may open that watch may
+    /// also see these keys in the statistics.
     pub watch_of_key: fn(&[u8]) -> Vec<u8>,
     pub watch_of_prefix: fn(&[u8]) -> Vec<u8>,
 }
@@ -58,19 +59,23 @@ impl Vocabulary {
     };
 }
 
-/// The caller who has asked for the usage data. The caller's rights decide which rows are shown.
+/// The caller who has requested the usage data. The caller's permissions decide which rows are shown.
 pub(crate) struct Viewer<'a> {
     user: Option<&'a str>,
     may_monitor: bool,
     /// Tells whether the caller may perform an action.
-    may: &'a dyn Fn(Action<'_>) -> bool,
+    is_allowed: &'a dyn Fn(Action<'_>) -> bool,
     vocabulary: Vocabulary,
 }
 
 impl<'a> Viewer<'a> {
-    pub(crate) fn new(caller: CallerRef<'a>, may: &'a dyn Fn(Action<'_>) -> bool, vocabulary: Vocabulary) -> Self {
-        let user = caller.user().filter(|_| may(Action::Use(ClusterPermission::User)));
-        Self { user, may_monitor: may(Action::Use(ClusterPermission::Monitor)), may, vocabulary }
+    pub(crate) fn new(
+        caller: CallerRef<'a>,
+        is_allowed: &'a dyn Fn(Action<'_>) -> bool,
+        vocabulary: Vocabulary,
+    ) -> Self {
+        let user = caller.user().filter(|_| is_allowed(Action::Use(ClusterPermission::User)));
+        Self { user, may_monitor: is_allowed(Action::Use(ClusterPermission::Monitor)), is_allowed, vocabulary }
     }
 
     /// Whether the viewer may see the activity of `client`.
@@ -79,16 +84,16 @@ impl<'a> Viewer<'a> {
     }
 
     fn may_read(&self, key: &[u8]) -> bool {
-        (self.may)(Action::Watch(&(self.vocabulary.watch_of_key)(key)))
+        (self.is_allowed)(Action::Watch(&(self.vocabulary.watch_of_key)(key)))
     }
 
     fn may_read_prefix(&self, prefix: &[u8]) -> bool {
-        (self.may)(Action::Watch(&(self.vocabulary.watch_of_prefix)(prefix)))
+        (self.is_allowed)(Action::Watch(&(self.vocabulary.watch_of_prefix)(prefix)))
     }
 }
 
 /// The prefixes of `key` that end with a slash, shortest first. A leading slash does not count.
-fn levels(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn key_prefixes(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     (1..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
 }
 
@@ -109,8 +114,8 @@ fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> 
     items.sort_by_key(rank);
 }
 
-/// Decodes each answer and passes it to `merge`, with the name of its member. Returns the members that gave no usable
-/// answer.
+/// Decodes each reply and passes it to `merge`, with the name of its member. Returns the members that sent no usable
+/// reply.
 pub(crate) fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
     let mut missing = Vec::new();
     for (member, part) in parts {

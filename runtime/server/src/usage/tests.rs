@@ -50,7 +50,9 @@ fn top_of(meter: &mut Meter, now: Time, member_count: u8) -> TopResponse {
 fn connections_and_members_add_up_and_old_requests_are_forgotten() {
     let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     let rejections = [None, Some(Rejection::OVERLOADED), Some(Rejection::NotLeader { leader: Some(NodeId(1)) })];
-    (1..).zip(rejections).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
+    (1..)
+        .zip(rejections)
+        .for_each(|(port, rejection)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), rejection));
     let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 2);
     let received_bytes = 60 * 13;
     let mean_latency_us = 2000;

@@ -1,7 +1,7 @@
 //! The data of `ios top`: the busiest clients and key prefixes.
 
 use super::{
-    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first, levels,
+    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first, key_prefixes,
     meter::{Counts, Totals},
     or_empty,
 };
@@ -14,20 +14,20 @@ use iosdb_core::Nanos;
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The maximum number of clients, and of prefixes, in an answer.
+/// The maximum number of clients, and of prefixes, in a response.
 const ROWS_MAX: usize = 200;
 
-/// This member's encoded answer to the survey, with only the rows that `viewer` may see.
-pub(crate) fn part(Totals { span, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
+/// This member's encoded reply to the cluster-wide query, with only the rows that `viewer` may see.
+pub(crate) fn part(Totals { period, clients, prefixes }: &Totals, viewer: &Viewer<'_>) -> Vec<u8> {
     let clients = clients.iter().filter(|(recent, _)| viewer.may_see(recent.caller.borrowed()));
-    let clients = clients.map(|(recent, counts)| client(recent, rates(counts, *span), viewer));
+    let clients = clients.map(|(recent, counts)| client(recent, rates(counts, *period), viewer));
     let prefixes = prefixes.iter().filter(|(prefix, _)| viewer.may_read_prefix(prefix));
     let prefixes = prefixes
-        .map(|(prefix, counts)| TopPrefix { prefix: prefix.clone().into(), traffic: Some(rates(counts, *span)) });
+        .map(|(prefix, counts)| TopPrefix { prefix: prefix.clone().into(), traffic: Some(rates(counts, *period)) });
     encode_busiest(TopResponse { clients: clients.collect(), prefixes: prefixes.collect(), missing: Vec::new() })
 }
 
-/// Adds up the answers of all members, and returns the encoded result.
+/// Adds up the replies of all members, and returns the encoded result.
 pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     let mut clients = BTreeMap::new();
     let mut prefixes = BTreeMap::<Bytes, Traffic>::new();
@@ -49,7 +49,7 @@ pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     });
     // Drop a prefix if a single longer prefix accounts for all its requests: the shorter one adds no information.
     for (prefix, traffic) in prefixes.clone() {
-        for parent in levels(&prefix).filter(|parent| parent.len() < prefix.len()) {
+        for parent in key_prefixes(&prefix).filter(|parent| parent.len() < prefix.len()) {
             if prefixes.get(parent).is_some_and(|parent| parent.requests <= traffic.requests) {
                 prefixes.remove(parent);
             }
@@ -74,7 +74,7 @@ fn rank(traffic: Option<Traffic>) -> Reverse<Option<(u64, u64)>> {
 fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     let caller = recent.caller.borrowed();
     // A key of `KEY_BYTES_MAX` bytes may have been truncated. The real key is then unknown, so the viewer needs the
-    // right to read all keys with that prefix.
+    // permission to read all keys with that prefix.
     let is_readable = |key: &&[u8]| {
         if key.len() < KEY_BYTES_MAX { viewer.may_read(key) } else { viewer.may_read_prefix(key) }
     };
@@ -89,11 +89,11 @@ fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     }
 }
 
-/// Converts the counts of a period of length `span` to rates per minute.
-fn rates(counts: &Counts, span: Nanos) -> Traffic {
+/// Converts the counts of a period of length `period` to rates per minute.
+fn rates(counts: &Counts, period: Nanos) -> Traffic {
     // Divide by at least one second. Otherwise a single request right after the member's start would look like a flood.
-    let span_ms = (span.0 / 1_000_000).max(1000);
-    let per_minute = |count: u64| count.saturating_mul(60_000) / span_ms;
+    let period_ms = (period.0 / 1_000_000).max(1000);
+    let per_minute = |count: u64| count.saturating_mul(60_000) / period_ms;
     Traffic {
         requests: per_minute(counts.requests),
         writes: per_minute(counts.writes),

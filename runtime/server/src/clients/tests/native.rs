@@ -1,7 +1,7 @@
 //! Clients of the native protocol: invalid requests, backpressure, and the limits on connections, memory and time.
 //!
 //! A connection is *identified* once it has sent a complete request. A *surplus* connection is one beyond the limit on
-//! connections. A *turn* is one iteration of the event loop.
+//! connections.
 
 use super::*;
 use iosdb_core::{
@@ -88,7 +88,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
 }
 
 #[test]
-fn surplus_connections_are_refused_until_there_is_room() {
+fn surplus_connections_are_rejected_until_there_is_capacity() {
     let mut fixture = Fixture::new(2);
     let mut first = fixture.connect();
     let connection = fixture.identify(&mut first);
@@ -108,11 +108,14 @@ fn surplus_connections_are_refused_until_there_is_room() {
     );
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
     fixture.run_iterations(3);
-    let refused = |request| ClientResponse::Rejected { request, rejection: Rejection::OVERLOADED };
-    assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
+    let rejected = |request| ClientResponse::Rejected { request, rejection: Rejection::OVERLOADED };
+    assert_eq!(
+        responses(&mut third),
+        [rejected(RequestKey::Tag(5)), rejected(RequestKey::Write(session, Sequence(1)))]
+    );
     assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
 
-    // Requests for the member's status are answered even on a surplus connection.
+    // Requests for the member's status are served even on a surplus connection.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
     fixture.run_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
@@ -155,23 +158,23 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
 fn only_idle_connections_are_closed() {
     let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Nanos::secs(10), ..ClientLimits::default() });
     let mut silent = fixture.connect();
-    let mut asking = fixture.connect();
-    let mut answered = fixture.connect();
+    let mut requesting = fixture.connect();
+    let mut receiving = fixture.connect();
     let silent_id = fixture.identify(&mut silent);
-    fixture.identify(&mut asking);
-    let answered_id = fixture.identify(&mut answered);
+    fixture.identify(&mut requesting);
+    let receiving_id = fixture.identify(&mut receiving);
     fixture.now = Time(1) + Nanos::secs(9);
     fixture.run_iteration();
-    fixture.identify(&mut asking);
-    fixture.reply(answered_id, 10);
+    fixture.identify(&mut requesting);
+    fixture.reply(receiving_id, 10);
     fixture.run_iteration();
     fixture.now = Time(1) + Nanos::secs(10);
     fixture.run_until(|_| is_closed(&mut silent));
     assert_eq!(fixture.inputs, [Input::ClientClosed { connection: silent_id }]);
     fixture.run_iterations(3);
-    assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
+    assert!(!is_closed(&mut requesting) && !is_closed(&mut receiving));
     fixture.now = Time(1) + Nanos::secs(19);
-    fixture.run_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
+    fixture.run_until(|_| is_closed(&mut requesting) && is_closed(&mut receiving));
 }
 
 #[test]
@@ -184,10 +187,10 @@ fn unidentified_connections_take_no_memory_from_identified_ones() {
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
     let mut unidentified: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
     let mut peak = 0;
-    for piece in request.chunks(16 << 10).take(20) {
+    for chunk in request.chunks(16 << 10).take(20) {
         for socket in &mut unidentified {
             // The write fails if the member has already closed this connection.
-            let _ = socket.write_all(piece);
+            let _ = socket.write_all(chunk);
         }
         fixture.run_iteration();
         peak = peak.max(fixture.clients.usage().memory.used);
@@ -232,7 +235,7 @@ fn one_iteration_reads_a_limited_number_of_bytes() {
 #[test]
 fn busy_clients_do_not_starve_others() {
     let mut fixture = Fixture::new(100);
-    // Each client sends without pause, and one turn reads from at most four of them.
+    // Each client sends without pause, so one loop iteration cannot read all the requests that are waiting.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     let requests =
@@ -265,7 +268,7 @@ fn busy_clients_do_not_starve_others() {
 }
 
 #[test]
-fn requests_of_many_clients_are_read_in_order_and_answered() {
+fn requests_of_many_clients_are_read_in_order_and_get_responses() {
     let mut fixture = Fixture::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();

@@ -21,8 +21,8 @@ use std::{
     sync::Arc,
 };
 
-/// Minimum and maximum size of the pieces in which a new file is zeroed. The file is synced after each piece, so that
-/// the sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
+/// Minimum and maximum size of the chunks in which a new file is zeroed. The file is synced after each chunk, so that
+/// the sync of another file waits for one chunk at most. The size doubles as long as a chunk takes less than
 /// [`FAST_CHUNK_TIME`].
 const ZERO_CHUNK_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const FAST_CHUNK_TIME: Nanos = Nanos::millis(25);
@@ -31,7 +31,7 @@ const FAST_CHUNK_TIME: Nanos = Nanos::millis(25);
 /// finish in time, the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Nanos = Nanos::secs(1);
 /// If the file system cannot allocate zeros, they have to be written even after [`ZEROING_TIMEOUT`]. That takes at most
-/// this many more pieces, because on a network file system a sync costs much the same for any small piece.
+/// this many more chunks, because on a network file system a sync takes about equally long for any small chunk.
 const LATE_CHUNKS_MAX: u64 = 16;
 /// If the average group commit is larger than this, the data area of a new segment is allocated but not zeroed. Zeroing
 /// doubles the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an
@@ -113,7 +113,7 @@ impl Files {
     /// *Why a retry is safe.* An operation is retried as a whole: all its data is written and synced again. So a
     /// successful sync covers all data of the operation, including the pages that a failed sync dropped from the page
     /// cache. All data that the journal relies on was synced before, and a file has only one operation at a time. An
-    /// I/O error is different: it may have damaged existing data, so the operation is never retried.
+    /// I/O error is different: it may have corrupted existing data, so the operation is never retried.
     pub(super) fn attempt(&self, action: &DiskAction) -> Result<DiskResult, Storage> {
         if let DiskAction::Read { file, offset, length, from_device } = *action {
             return self.read(file, offset, length, from_device);
@@ -183,7 +183,7 @@ impl Files {
     /// space.
     fn create(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         self.evict(id);
-        self.fill(id, size, head).inspect_err(|_| self.discard(id))?;
+        self.write_new_file(id, size, head).inspect_err(|_| self.discard(id))?;
         self.health.state().expected_files.insert(id);
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Files {
         }
     }
 
-    fn fill(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
+    fn write_new_file(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         // A file left by an earlier process under this name is overwritten in place. The file's space is not released
         // first, because another program might take that space, and then the node could not start again on a full disk.
         let mut file = self.directory_handle.file(id, OFlags::WRONLY | OFlags::CREATE)?;
@@ -228,11 +228,12 @@ impl Files {
         loop {
             let chunk_start = clock();
             let is_late = chunk_start.since(start) > ZEROING_TIMEOUT;
-            let piece;
-            (piece, head) = head.split_at(if is_late { head.len() } else { head.len().min(chunk_max) });
-            // The identity is replaced by one write, so that the end of a process cannot tear it.
-            let chunk_bytes = if size <= chunk_max as u64 { chunk_max } else { FOLIO_BYTES };
-            piece.chunks(chunk_bytes).try_for_each(|chunk| file.write_all(chunk))?;
+            let head_chunk;
+            (head_chunk, head) = head.split_at(if is_late { head.len() } else { head.len().min(chunk_max) });
+            // A small file, such as the identity, is written with a single call, so that killing the process cannot
+            // tear it.
+            let bytes_per_write = if size <= chunk_max as u64 { chunk_max } else { FOLIO_BYTES };
+            head_chunk.chunks(bytes_per_write).try_for_each(|chunk| file.write_all(chunk))?;
             if head.is_empty() && !zero_range.is_empty() {
                 if (is_late || has_large_commits) && allocate_zeros(file, &zero_range)? {
                     return self.sync_chunk(file);
@@ -336,7 +337,7 @@ impl Files {
         };
         match read() {
             Ok(bytes) => Ok(DiskResult::Read(bytes)),
-            // The scrubber would take a failure for damage.
+            // Retry after a shortage of resources, because the scrubber would mistake a failed read for corruption.
             Err(error) if from_device && is_shortage(&error) => Err(Storage::Shortage(error.to_string())),
             Err(error) => {
                 if let Some(suppressed) = self.record_failed_read() {
@@ -378,7 +379,7 @@ impl Files {
     }
 }
 
-/// Writes adjacent pieces, with one system call where possible.
+/// Writes adjacent buffers, with one system call where possible.
 fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
     if let [(offset, bytes)] = run {
         return file.write_all_at(bytes, *offset);
@@ -386,7 +387,7 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
     file.seek(SeekFrom::Start(run[0].0))?;
     let mut slices: Vec<IoSlice<'_>> = run.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
     let mut rest = &mut slices[..];
-    // Skips empty pieces at the start, which would look like a write that wrote nothing.
+    // Skip empty buffers at the start, because writing only those would return 0 and look like a failure.
     IoSlice::advance_slices(&mut rest, 0);
     while !rest.is_empty() {
         match file.write_vectored(rest) {
@@ -404,7 +405,7 @@ fn write_zeros(file: &mut File, length: usize) -> io::Result<()> {
     (0..length).step_by(FOLIO_BYTES).try_for_each(|start| file.write_all(&ZEROS[..FOLIO_BYTES.min(length - start)]))
 }
 
-/// Reserves `size` bytes in one call, without changing the file's length or content. Otherwise each synced piece of
+/// Reserves `size` bytes in one call, without changing the file's length or content. Otherwise each synced chunk of
 /// zeros can become an extent of its own. An ext4 inode holds four extents. If a file has more, each later sync also
 /// writes an extent block.
 #[cfg(target_os = "linux")]
@@ -434,7 +435,8 @@ fn allocate_zeros(file: &File, range: &Range<u64>) -> io::Result<bool> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
         Err(error) => Err(io::Error::from(error)),
     };
-    // NFS 4.2 and tmpfs only allocate. That keeps old content, so it gives zeros only beyond the end of the file.
+    // NFS 4.2 and tmpfs support only plain allocation. That preserves existing content, so it produces zeros only
+    // beyond the end of the file.
     Ok(allocate(FallocateFlags::ZERO_RANGE)?
         || file.metadata()?.len() <= range.start && allocate(FallocateFlags::empty())?)
 }

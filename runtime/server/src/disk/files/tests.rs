@@ -39,8 +39,8 @@ fn a_reused_file_has_a_new_name_and_head_and_keeps_the_rest() {
         let (root, _) = fixture();
         let files = Files::new(root.path(), persistence).unwrap();
         let old = FileId::Segment(7);
-        let write = |file, at, text| {
-            let writes = vec![(at, Bytes::from_static(text))];
+        let write = |file, offset, text| {
+            let writes = vec![(offset, Bytes::from_static(text))];
             assert_eq!(files.perform(&DiskAction::Write { file, writes }), DiskResult::Done, "{name}");
         };
         files.perform(&DiskAction::Create { file: old, size: 16, head: Bytes::from_static(b"old") });
@@ -73,14 +73,14 @@ fn adjacent_and_separate_writes_reach_their_offsets() {
         let files = Files::new(root.path(), persistence).unwrap();
         files.perform(&DiskAction::Create { file: SEGMENT, size: 16, head: Bytes::new() });
         let writes = [(12, "zz"), (1, "ab"), (3, ""), (3, "cde"), (8, "x")];
-        let writes = writes.into_iter().map(|(at, text)| (at, Bytes::from_static(text.as_bytes()))).collect();
+        let writes = writes.into_iter().map(|(offset, text)| (offset, Bytes::from_static(text.as_bytes()))).collect();
         assert_eq!(files.perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
         assert_eq!(content(&root), b"\0abcde\0\0x\0\0\0zz\0\0");
     }
 }
 
 /// Imitates the journal's writes: appends records to one region of a file, and their id slots (copies of their headers)
-/// to another. Two clones of `Files` take turns, standing in for two threads.
+/// to another. Two clones of `Files` alternate, standing in for two threads.
 #[test]
 fn writes_keep_the_data_around_them_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
@@ -100,12 +100,12 @@ fn writes_keep_the_data_around_them_in_every_mode() {
             let front = bytes.slice(..half);
             let back = bytes.slice(half..);
             let writes = vec![(slots_end, bytes.slice(..1)), (records_end, front), (records_end + half as u64, back)];
-            for (at, bytes) in &writes {
-                expected[*at as usize..][..bytes.len()].copy_from_slice(bytes);
+            for (offset, bytes) in &writes {
+                expected[*offset as usize..][..bytes.len()].copy_from_slice(bytes);
             }
             assert_eq!(files[round % 2].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
-            slots_end = slots_end + 128;
-            records_end = records_end + length as u64;
+            slots_end += 128;
+            records_end += length as u64;
             assert!(content(&root) == expected, "{name}, round {round}");
         }
         // A new file must not inherit cached state from an earlier file of the same name.
@@ -235,16 +235,16 @@ fn old_content_is_zeroed_in_few_chunks_on_a_slow_disk() {
         };
         files.write_in_chunks(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 16 << 20]);
-        // The clock is read once at the start, and twice for each piece. The time is up after 3 pieces. If the file
-        // system cannot allocate zeros, the 15 MiB after the head follow in pieces of a sixteenth of the file.
+        // The clock is read once at the start, and twice for each chunk. The timeout expires after 3 chunks. If the
+        // file system cannot allocate zeros, the 15 MiB after the head follow in chunks of a sixteenth of the file.
         assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 2 * (3 + 15) });
     }
 }
 
-/// Files in memory are on tmpfs, which allocates, but lacks `FALLOC_FL_ZERO_RANGE`.
+/// A file from `memfd_create` is on tmpfs, which supports plain allocation but not `FALLOC_FL_ZERO_RANGE`.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_plain_allocation_stands_for_zeros_only_beyond_the_end() {
+fn plain_allocation_provides_zeros_only_beyond_the_end_of_the_file() {
     let mut file = File::from(rustix::fs::memfd_create("segment", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
     file.write_all(b"old").unwrap();
     let is_allocated = allocate_zeros(&file, &(2..1 << 20)).unwrap();

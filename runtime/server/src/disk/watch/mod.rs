@@ -18,10 +18,11 @@
 //! An idle member writes nothing, so it needs another way to notice that its disk hangs. Writes wear out cheap flash,
 //! so the probes are:
 //! - Each check removes a directory that does not exist. That call blocks while the file system is frozen.
-//! - Every fifth check reads a block past the page cache, and syncs the unchanged directory. Both wait for the device.
-//! - Only every 600th check changes the directory before that sync, for file systems that answer both from memory.
+//! - Every fifth check reads a block without the page cache, and syncs the unchanged directory. Both wait for the
+//!   device.
+//! - Only every 600th check modifies the directory before that sync, for file systems that serve both from memory.
 //!
-//! Requests for health cause no I/O. They get the result of these checks.
+//! Health requests cause no I/O, because they get the result of these checks.
 //!
 //! The thread checks once a second. No other thread ever waits for it, not even at shutdown, because a check blocks
 //! while the file system hangs.
@@ -53,7 +54,7 @@ const CHECKS_PER_WRITE: u64 = 600;
 /// A handle to the watcher thread. The thread checks the directory until this handle is dropped.
 #[derive(Debug)]
 pub(super) struct Watch {
-    /// Dropping this sender ends the thread.
+    /// Dropping this sender stops the thread.
     _stop: Sender<()>,
     /// The deleted files that the node has to replace. Each is sent once.
     pub(super) missing: Receiver<FileId>,
@@ -96,7 +97,8 @@ impl Watch {
 }
 
 impl Watcher {
-    /// Checks once. Returns whether there is news for the event loop.
+    /// Checks once. Returns whether the event loop must be woken: writes became blocked or unblocked, or files are
+    /// missing.
     fn check(&mut self) -> bool {
         // An error of the probe is ignored, because the checks below or the real writes will report its cause.
         let _ = self.probe();
@@ -110,7 +112,8 @@ impl Watcher {
         self.health.record_check(self.clock.now(), block_reason) || has_missing_files
     }
 
-    /// Leaves the deleted files to the node, if it can replace all of them. Returns whether there were any.
+    /// Reports the deleted files to the node, provided that it can replace all of them. Returns whether any were
+    /// reported.
     fn report_missing_files(&self) -> bool {
         let is_deleted = |id: &FileId| self.directory_handle.stat(*id).is_err_and(|error| is_not_found(&error));
         let deleted: Vec<FileId> = self.health.files().into_iter().map(|(id, _)| id).filter(is_deleted).collect();
@@ -135,7 +138,7 @@ impl Watcher {
             let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
             futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
         }
-        // A file system may lack either of the two.
+        // Do both, because a file system may support only one of the two operations.
         directory.sync_all().and(direct::read_first_block(&self.directory_handle, FileId::Identity))
     }
 }

@@ -1,4 +1,5 @@
-//! The exchange of introductions that begins a connection. A [`Greeter`] decides, and this file performs.
+//! The exchange of [`Handshake`] messages that begins a connection. A [`Greeter`] makes the decisions, and this file
+//! does the I/O.
 
 use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
 use crate::source::{Source, poll};
@@ -22,11 +23,12 @@ pub(crate) trait Greeter {
 
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// Further addresses to dial, only for their introductions. Takes effect with [`Peers::set_members`].
+    /// Further addresses to dial, only to exchange handshakes. A change takes effect with [`Peers::set_members`].
     pub(crate) probes: BTreeMap<NodeId, String>,
-    /// Whether this member only answers introductions. Takes effect in the same way.
+    /// Whether this member only responds to handshakes, and establishes no links. A change takes effect with
+    /// [`Peers::set_members`].
     pub(crate) is_isolated: bool,
-    /// The peers for which a connection attempt has ended.
+    /// The peers for which a connection attempt has finished.
     pub(crate) tried: NodeSet,
     /// The latest failure of TLS on a dialed connection.
     pub(crate) tls_failure: Option<String>,
@@ -36,7 +38,9 @@ pub(crate) struct Handshakes {
 }
 
 impl Peers {
-    pub(super) fn finish_handshake(&mut self, now: Time, number: u64) {
+    /// If a dialed connection has completed its TLS handshake, or needs none, schedules sending this member's
+    /// [`Handshake`].
+    pub(super) fn finish_tls_handshake(&mut self, now: Time, number: u64) {
         if let Some(socket) = self.sockets.get_mut(number)
             && let LinkState::Dialing { peer, stage: Stage::Handshaking, .. } = socket.state
             && !socket.stream.pipe.is_handshaking()
@@ -47,7 +51,8 @@ impl Peers {
         }
     }
 
-    /// Call this after each [`Peers::connect_and_receive`]. Returns whether an introduction has arrived.
+    /// Sends the pending handshakes and handles the received ones. Call this after each [`Peers::connect_and_receive`].
+    /// Returns whether a handshake has arrived.
     pub(crate) fn exchange_handshake(
         &mut self,
         now: Time,
@@ -57,25 +62,27 @@ impl Peers {
         while let Some((number, peer)) = self.handshakes.unsent.pop() {
             self.send_handshake(number, greeter.greet(peer));
         }
-        let has_news = !self.handshakes.received.is_empty();
+        let has_received = !self.handshakes.received.is_empty();
         while let Some((number, other)) = self.handshakes.received.pop() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
-            let tls = socket.stream.pipe.tls().filter(|tls| tls.identifies());
+            let tls = socket.stream.pipe.tls().filter(|tls| tls.is_authenticated());
             let certifies = |address: &str| tls.as_ref().is_none_or(|tls| tls.is_valid_for(host_of(address)));
             let is_admitted = greeter.admits(&other, socket.dialed.as_deref(), &certifies);
             socket.is_admitted = Some(is_admitted);
-            // The dialer closes a connection that is not admitted, after it has read the answer.
+            // The accepting side always responds. If the connection is not admitted, the dialer closes it after it has
+            // read the response.
             let LinkState::Dialing { peer, .. } = socket.state else {
                 match greeter.respond(&other) {
-                    // The caller must dial again soon, because its cluster may begin while this member still listens.
+                    // Close the connection so that the peer dials again soon, because its cluster may be bootstrapped
+                    // while this member is still listening.
                     None => self.close(now, number, "this member does not answer yet", inputs),
-                    answer => self.send_handshake(number, answer),
+                    response => self.send_handshake(number, response),
                 }
                 continue;
             };
             let wants_link =
                 !self.links.contains_key(&peer) && self.dials.get(&peer).is_some_and(|dial| now >= dial.links_from);
-            let checked = match (is_admitted, wants_link) {
+            let result = match (is_admitted, wants_link) {
                 (false, _) => Err("it belongs to another cluster, or is in quarantine".to_owned()),
                 _ if other.node != peer => Err(format!("{} answers at the address of {peer}", other.node)),
                 (true, true) => self.check_certificate(now, number, peer),
@@ -87,15 +94,15 @@ impl Peers {
                     continue;
                 }
             };
-            match checked {
+            match result {
                 Ok(()) => {
                     self.link_up(now, number, peer, inputs);
                     self.reachability.record_failure(now, peer, "the member answers, but has sent no Hello");
                 }
-                Err(why) => self.close(now, number, &why, inputs),
+                Err(reason) => self.close(now, number, &reason, inputs),
             }
         }
-        has_news
+        has_received
     }
 
     fn send_handshake(&mut self, number: u64, own: Option<Handshake>) {
@@ -105,13 +112,18 @@ impl Peers {
         }
     }
 
-    pub(crate) fn close_links(&mut self, now: Time, is_meant: impl Fn(NodeId) -> bool, inputs: &mut VecDeque<Input>) {
-        for (_, number) in self.links.clone().into_iter().filter(|(peer, _)| is_meant(*peer)) {
+    pub(crate) fn close_links(
+        &mut self,
+        now: Time,
+        should_close: impl Fn(NodeId) -> bool,
+        inputs: &mut VecDeque<Input>,
+    ) {
+        for (_, number) in self.links.clone().into_iter().filter(|(peer, _)| should_close(*peer)) {
             self.close(now, number, "this member has closed the link", inputs);
         }
     }
 
-    /// Exchanges introductions without a node, until `is_done`. Blocks.
+    /// Exchanges handshakes without a node, until `is_done` returns true. Blocks.
     pub(crate) fn exchange_handshakes_until<G: Greeter>(
         &mut self,
         poller: &mut Poll,

@@ -1,9 +1,11 @@
-//! Members tell each other the IP addresses at which they reach their peers. After a restart with a new address, as in
-//! Kubernetes, a cached name may lead to the old one for many seconds.
+//! Address hints: members tell each other the IP addresses at which their peers accept connections. This helps when a
+//! member restarts with a new address, as in Kubernetes, because DNS caches may return the old address for many
+//! seconds.
 //!
-//! A hint stands in for one lookup of a name. The port stays, and the certificate and the `Hello` are checked as
-//! always. So a wrong hint does no more harm than a stale name. Hints come only from links that are up, are used once,
-//! and are repeated every second. Only the member with the higher id uses them, so that two attempts do not cross.
+//! A hint replaces one DNS lookup. The port stays the same, and the certificate and the `Hello` are checked as always.
+//! So a wrong hint does no more harm than a stale DNS record. Hints come only from links that are up, are used once,
+//! and are repeated every second. Only the member with the higher id uses them, so that two members do not dial each
+//! other at the same time.
 
 use super::{LinkState, Peers};
 use iosdb_core::{NodeId, Time, message::ClusterQueryMessage};
@@ -14,7 +16,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// A hint does not wait for an attempt at the old address, which may hang. This bounds the attempts for one peer.
+/// Maximum number of concurrent connection attempts to one peer. A hint is tried without waiting for an attempt at the
+/// old address, which may hang.
 const ATTEMPTS_MAX: usize = 2;
 
 #[derive(Default)]
@@ -31,7 +34,7 @@ impl Peers {
             let is_usable = !ip.is_unspecified() && (remote.is_loopback() || !ip.is_loopback());
             if peer == from {
                 self.hints.are_due |= socket.listens_on.replace(if is_usable { ip } else { remote }).is_none();
-            } else if is_usable && peer < self.me && !self.links.contains_key(&peer) {
+            } else if is_usable && peer < self.own_id && !self.links.contains_key(&peer) {
                 self.hints.received.insert(peer, ip);
             }
         }
@@ -56,14 +59,14 @@ impl Peers {
         }
     }
 
-    /// The `host:port` of a peer and its port, if the host is a name.
+    /// The `host:port` of a peer and its port, if the host is a DNS name.
     fn name_of(&self, peer: NodeId) -> Option<(&str, u16)> {
         let Address::Named(name) = &self.dials.get(&peer)?.addresses[0] else { return None };
         Some((name, name.rsplit_once(':')?.1.parse().ok()?))
     }
 
     fn send_hints(&mut self) {
-        let own = self.listener.address().map(|address| (self.me, address.ip()));
+        let own = self.listener.address().map(|address| (self.own_id, address.ip()));
         let others =
             self.links.iter().filter_map(|(peer, number)| Some((*peer, self.sockets.get(*number)?.listens_on?)));
         let hints: Vec<_> = others.chain(own).collect();

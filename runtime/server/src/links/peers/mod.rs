@@ -1,21 +1,21 @@
 //! Links to the other members and to learners: one TCP connection per pair.
 //!
 //! ```text
-//! connecting side  Dialing --introductions--> Up --lost--> (backoff) --> Dialing
-//! listening side   Unidentified --introductions, Hello--> Up --lost--> wait for the peer to connect again
+//! connecting side  Dialing --handshakes--> Up --lost--> (backoff) --> Dialing
+//! listening side   Unidentified --handshakes, Hello--> Up --lost--> wait for the peer to connect again
 //! ```
 //!
 //! The member with the higher id connects first. After a second without a link, the other member dials too. This helps
-//! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
-//! A new connection for a member that has a link stays unidentified until the core decides. The core checks
-//! the content of messages, and whether the sender belongs to the cluster. This module checks that every Hello on a
-//! connection names the same sender. With TLS, a link is up only after the handshake, and only while the peer's
-//! certificate is valid and [admitted](super::admission).
+//! if the member with the higher id has an outdated address for its peer, or does not know that peer yet. A new
+//! connection from a member that already has a link stays unidentified until the core decides which of the two to keep.
+//! The core checks the content of messages, and whether the sender belongs to the cluster. This module checks that
+//! every Hello on a connection names the same sender. With TLS, a link is up only after the TLS handshake, and only
+//! while the peer's certificate is valid and [admitted](super::admission).
 //!
-//! *Bounds.* A link ([`PeerStream`]) has two lanes, one for control messages and one for bulk data. Each lane has a
-//! bounded send queue. A message that does not fit is dropped and counted, and the link stays up: the protocol
-//! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
-//! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
+//! *Bounds.* A link ([`PeerStream`]) has two bounded send queues, one for control messages and one for bulk data. A
+//! message that does not fit is dropped and counted, and the link stays up: the protocol tolerates loss, whereas a
+//! reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no bound, because each
+//! message is consumed at once and at most one incomplete frame of each of the two kinds is kept.
 
 mod handshakes;
 mod hints;
@@ -60,21 +60,22 @@ use std::{
 /// Maximum number of accepted connections without a Hello. When another arrives, the host with the most such
 /// connections loses its oldest one. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
-/// No further one of those is read in a loop iteration once their reads have taken this much CPU time. Each read may be
-/// a step of a TLS handshake, which takes up to 15 ms.
+/// No further unidentified connection is read in a loop iteration once such reads have taken this much CPU time. Each
+/// read may be a step of a TLS handshake, which takes up to 15 ms.
 const UNIDENTIFIED_CPU_TIME_PER_ITERATION: Nanos = Nanos::millis(2);
-/// The weight of one such read in a [`FairQueue`]. It uses up a whole turn of its host.
+/// The weight of one read from an unidentified connection in a [`FairQueue`]. It is so large that the queue serves the
+/// next host after each read.
 const UNIDENTIFIED_READ_WEIGHT: usize = 4 << 10;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
-/// The time from the TCP handshake to the Hello, or to the end of the TLS handshake. Both take one round trip.
+/// The timeout from the TCP handshake to the Hello, or to the end of the TLS handshake. Both take one round trip.
 const HELLO_TIMEOUT: Nanos = Nanos::secs(5);
 /// TCP keepalive probes begin after this long without traffic. Such silence is normal between followers.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer whose TCP stack acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of the TCP handshake, which bounds the round trip. A longer one would notice the end of a partition
-/// late, because the kernel backs off.
+/// The timeout of the TCP handshake, which bounds the supported round-trip time. With a longer timeout, the end of a
+/// partition would be noticed late, because the kernel backs off between its retries.
 const CONNECT_TIMEOUT: Nanos = Nanos::secs(3);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Nanos = Nanos::millis(20);
@@ -84,7 +85,7 @@ const BACKOFF_MAX: Nanos = Nanos::millis(1000);
 const REJECTION_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
-    me: NodeId,
+    own_id: NodeId,
     /// The addresses in this member's configuration file.
     configured_addresses: BTreeMap<NodeId, String>,
     /// The timing options of this member, from which links derive their send windows.
@@ -97,8 +98,8 @@ pub(crate) struct Peers {
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or an expired deadline. Each is listed once, and may have been closed.
     ready: Vec<u64>,
-    /// Unidentified connections move here from `ready`, and wait to be read. Their hosts take turns, so that a flood
-    /// from one host does not delay the handshake of a member.
+    /// Unidentified connections move here from `ready`, and wait to be read. Their hosts are served round-robin, so
+    /// that a flood from one host does not delay the handshake of a member.
     ready_unidentified: FairQueue<u64>,
     /// Connections with unsent data. Each is listed once, and may have been closed.
     unsent: Vec<u64>,
@@ -110,8 +111,8 @@ pub(crate) struct Peers {
     pub(crate) detours: BTreeMap<SocketAddr, SocketAddr>,
     resolver: Resolver<NodeId>,
     hints: hints::Hints,
-    /// Connections of [new members](super::joining) that have asked for the membership.
-    askers: BTreeSet<u64>,
+    /// Connections of [new members](super::joining) that have requested the membership.
+    membership_requests: BTreeSet<u64>,
     pub(crate) handshakes: Handshakes,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
@@ -120,7 +121,7 @@ pub(crate) struct Peers {
     pub(crate) traffic: Traffic,
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
-    /// Counts the connections that TLS has refused or ended.
+    /// Counts the connections that were rejected or closed because of TLS.
     rejections: Counter,
     rejection_log: LogLimiter,
     setup_failure_log: LogLimiter,
@@ -135,7 +136,7 @@ struct Socket {
     state: LinkState,
     /// The address as configured, if this member has dialed.
     dialed: Option<String>,
-    /// Whether the other end has introduced itself, and if so, whether it may have a link.
+    /// `None` until the other end has sent its handshake. After that, whether it may have a link.
     is_admitted: Option<bool>,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
@@ -167,7 +168,7 @@ struct Dial {
     /// Target of the last attempt, once its name was resolved.
     last_address: Option<SocketAddr>,
     attempts: usize,
-    /// Until then, a connection only exchanges introductions.
+    /// Until this time, a dialed connection only exchanges handshakes and does not become a link.
     links_from: Time,
     backoff: Nanos,
     /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
@@ -175,10 +176,10 @@ struct Dial {
 }
 
 impl Peers {
-    /// Creates the links from `me` to the peers at `addresses`, each a `host:port`. Peers connect through `listener`.
+    /// Creates the links from `own_id` to the peers at `addresses`, each a `host:port`. Peers connect to `listener`.
     /// `waker` wakes the event loop when a name was resolved.
     pub(crate) fn new(
-        me: NodeId,
+        own_id: NodeId,
         addresses: &BTreeMap<NodeId, String>,
         options: &Options,
         listener: Listener,
@@ -189,7 +190,7 @@ impl Peers {
         let help = "Messages to other members that were dropped because a send queue was full";
         let tls_help = "Connections between members that TLS has refused or ended. The log has the reason";
         let mut peers = Self {
-            me,
+            own_id,
             configured_addresses: addresses.clone(),
             options: options.clone(),
             listener,
@@ -205,7 +206,7 @@ impl Peers {
             detours: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
             hints: hints::Hints::default(),
-            askers: BTreeSet::new(),
+            membership_requests: BTreeSet::new(),
             handshakes: Handshakes::default(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
@@ -236,9 +237,12 @@ impl Peers {
         self.set_dials(now, members, is_voter);
     }
 
+    /// Records which members have an `https` peer URL, and the names of the members that run with etcd's flags.
     pub(crate) fn record_schemes_and_names(&mut self, members: &BTreeMap<NodeId, Addresses>) {
-        self.https = self.https.union(members.iter().filter(|(_, it)| it.is_https()).map(|(id, _)| *id).collect());
-        self.admission.names = members.iter().filter_map(|(id, it)| Some((*id, it.name.clone()?))).collect();
+        self.https =
+            self.https.union(members.iter().filter(|(_, addresses)| addresses.is_https()).map(|(id, _)| *id).collect());
+        self.admission.names =
+            members.iter().filter_map(|(id, addresses)| Some((*id, addresses.name.clone()?))).collect();
     }
 
     pub(crate) fn admit_hosts(&mut self, hosts: &[String]) {
@@ -251,22 +255,24 @@ impl Peers {
     }
 
     fn set_dials(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, is_voter: bool) {
-        let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
+        let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.own_id).collect();
         let other_configured_peers: NodeSet =
-            self.configured_addresses.keys().copied().filter(|peer| !is_voter && *peer != self.me).collect();
+            self.configured_addresses.keys().copied().filter(|peer| !is_voter && *peer != self.own_id).collect();
         let mut old_dials = std::mem::take(&mut self.dials);
         self.reachability.retain(other_members);
         for peer in other_members.union(other_configured_peers).iter() {
             // Skip a configured address that `members` lists too. It is either a duplicate, or now belongs to another
             // member. In the second case, a connection to that address would replace the working link to that member.
-            let configured =
-                self.configured_addresses.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
+            let configured = self
+                .configured_addresses
+                .get(&peer)
+                .filter(|address| members.values().flatten().all(|other| other != *address));
             let address_texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
             if is_voter {
                 self.reachability.add(
                     now,
                     peer,
-                    address_texts.first().filter(|_| peer < self.me).map(|text| (*text).clone()),
+                    address_texts.first().filter(|_| peer < self.own_id).map(|text| (*text).clone()),
                 );
             }
             let is_up = self.links.contains_key(&peer);
@@ -276,11 +282,12 @@ impl Peers {
             let _markers = address_texts.iter().filter_map(|text| Marker::set(text)).collect();
             let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
-                // Even the lower id dials at once, to learn of a takeover before the first election.
-                let links_from = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
+                // Even the member with the lower id dials at once, so that it learns of a takeover before the first
+                // election.
+                let links_from = if peer < self.own_id { Time::ZERO } else { now + BACKOFF_MAX };
                 let (last_address, next_at, links_from) =
-                    old_dials.remove(&peer).map_or((None, Some(Time::ZERO), links_from), |it| {
-                        (it.last_address, it.next_at, it.links_from.min(links_from))
+                    old_dials.remove(&peer).map_or((None, Some(Time::ZERO), links_from), |old_dial| {
+                        (old_dial.last_address, old_dial.next_at, old_dial.links_from.min(links_from))
                     });
                 let next_at = next_at.filter(|_| !is_up);
                 self.dials.insert(
@@ -289,7 +296,7 @@ impl Peers {
                 );
             }
         }
-        for (peer, address) in self.handshakes.probes.iter().filter(|(peer, _)| **peer != self.me) {
+        for (peer, address) in self.handshakes.probes.iter().filter(|(peer, _)| **peer != self.own_id) {
             let addresses = vec![Address::from(address.as_str())];
             let next_at = Some(now);
             let probe = Dial {
@@ -319,8 +326,8 @@ impl Peers {
         self.admission.set_changing(now, is_changing);
         self.hints.are_due = true;
         for (peer, number) in self.links.clone() {
-            if let Err(why) = self.check_certificate(now, number, peer) {
-                self.close(now, number, &why, inputs);
+            if let Err(reason) = self.check_certificate(now, number, peer) {
+                self.close(now, number, &reason, inputs);
             }
         }
     }
@@ -328,20 +335,20 @@ impl Peers {
     /// On a TLS connection, checks that the remote certificate is valid and is admitted for the member `peer`.
     fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
-        let Some(tls) = socket.stream.pipe.tls().filter(|tls| tls.identifies()) else {
+        let Some(tls) = socket.stream.pipe.tls().filter(|tls| tls.is_authenticated()) else {
             return Ok(());
         };
         let unix_seconds = unix_seconds();
         let remote = socket.remote;
         let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
         let is_admitted = || self.admission.check(peer, remote.ip(), |host| tls.is_valid_for(host));
-        is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_rejection(now, remote, why))
+        is_valid.and_then(|()| is_admitted()).inspect_err(|reason| self.log_rejection(now, remote, reason))
     }
 
-    fn log_rejection(&mut self, now: Time, address: SocketAddr, why: &str) {
+    fn log_rejection(&mut self, now: Time, address: SocketAddr, reason: &str) {
         self.rejections.inc();
         if let Some(suppressed) = self.rejection_log.record(now) {
-            tracing::warn!(%address, why, suppressed, "TLS has refused a connection between members");
+            tracing::warn!(%address, why = reason, suppressed, "TLS has refused a connection between members");
         }
     }
 
@@ -438,8 +445,8 @@ impl Peers {
                 LinkState::Up { .. } => {}
             }
         }
-        for at in self.dials.values().filter_map(|dial| dial.next_at) {
-            self.next_deadline = self.next_deadline.min(at);
+        for next_at in self.dials.values().filter_map(|dial| dial.next_at) {
+            self.next_deadline = self.next_deadline.min(next_at);
         }
     }
 
@@ -448,7 +455,7 @@ impl Peers {
         let bulk = is_bulk.then(|| Arc::from(chunks));
         let length = chunks.iter().map(Bytes::len).sum::<usize>() as u64;
         for peer in to.iter() {
-            let traffic = self.traffic.of(peer);
+            let traffic = self.traffic.of_peer(peer);
             let Some(number) = self.links.get(&peer) else {
                 // Without a link the message is lost, which the protocol tolerates.
                 traffic.failures.inc();
@@ -539,7 +546,7 @@ impl Peers {
 
     /// Starts the connection attempts that are due, or a DNS lookup if the address is a host name.
     fn dial(&mut self, now: Time, registry: &Registry) {
-        let is_due = |dial: &Dial| dial.next_at.is_some_and(|at| at <= now);
+        let is_due = |dial: &Dial| dial.next_at.is_some_and(|next_at| next_at <= now);
         let due: Vec<NodeId> = self.dials.iter().filter(|(_, dial)| is_due(dial)).map(|(peer, _)| *peer).collect();
         for peer in due {
             let dial = self.dials.get_mut(&peer).expect("a due peer has a dial entry");
@@ -562,8 +569,8 @@ impl Peers {
             match found {
                 Ok(addresses) => peers.into_iter().for_each(|peer| self.connect(now, peer, &addresses, registry)),
                 Err(error) => {
-                    let why = format!("cannot resolve the name {name}: {error}");
-                    peers.into_iter().for_each(|peer| self.dial_failed(now, peer, &why));
+                    let reason = format!("cannot resolve the name {name}: {error}");
+                    peers.into_iter().for_each(|peer| self.dial_failed(now, peer, &reason));
                 }
             }
         }
@@ -580,7 +587,10 @@ impl Peers {
 
     fn connect_to(&mut self, now: Time, peer: NodeId, name: &str, address: SocketAddr, registry: &Registry) {
         self.dials.entry(peer).and_modify(|dial| dial.last_address = Some(address));
-        let certificates = self.listener.certificates().filter(|it| it.dials_with_tls(name, self.https.contains(peer)));
+        let certificates = self
+            .listener
+            .certificates()
+            .filter(|certificates| certificates.dials_with_tls(name, self.https.contains(peer)));
         let first_hop = *self.detours.get(&address).unwrap_or(&address);
         let pipe = TcpStream::connect(first_hop).map(Pipe::new).and_then(|pipe| match certificates {
             Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
@@ -597,27 +607,28 @@ impl Peers {
     }
 
     /// Records a failed attempt and schedules the next.
-    fn dial_failed(&mut self, now: Time, peer: NodeId, why: &str) {
+    fn dial_failed(&mut self, now: Time, peer: NodeId, reason: &str) {
         self.handshakes.tried.insert(peer);
         if self.links.contains_key(&peer) {
             // The peer has connected meanwhile.
             return;
         }
         let last_address = self.dials.get(&peer).and_then(|dial| dial.last_address);
-        let why = last_address.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
-        tracing::debug!(%peer, why, "failed to connect");
-        self.traffic.of(peer).failures.inc();
-        self.reachability.record_failure(now, peer, &why);
+        let reason = last_address.map_or_else(|| reason.to_owned(), |address| format!("{address}: {reason}"));
+        tracing::debug!(%peer, why = reason, "failed to connect");
+        self.traffic.of_peer(peer).failures.inc();
+        self.reachability.record_failure(now, peer, &reason);
         self.schedule_redial(now, peer);
     }
 
     fn schedule_redial(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
-            let at = now + if peer < self.me { dial.backoff } else { BACKOFF_MAX };
-            // A failed hint must not postpone the next lookup.
-            dial.next_at = Some(dial.next_at.map_or(at, |planned| planned.min(at)));
+            let redial_at = now + if peer < self.own_id { dial.backoff } else { BACKOFF_MAX };
+            // Keep an earlier time that is already planned, so that a failed attempt with a hint does not postpone the
+            // next DNS lookup.
+            dial.next_at = Some(dial.next_at.map_or(redial_at, |planned| planned.min(redial_at)));
             dial.backoff = dial.backoff.times(2).min(BACKOFF_MAX);
-            self.next_deadline = self.next_deadline.min(at);
+            self.next_deadline = self.next_deadline.min(redial_at);
         }
     }
 
@@ -645,25 +656,25 @@ impl Peers {
                 Ok(false) if now < deadline => return,
                 Ok(false) => {
                     self.close(now, number, "no answer", inputs);
-                    // The timeout has served as the backoff.
+                    // Retry at once, because the timeout has already served as the backoff.
                     self.dials.entry(peer).and_modify(|dial| dial.next_at = Some(now));
                     return self.next_deadline = now;
                 }
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
             },
             LinkState::Unidentified { deadline } if now >= deadline => {
-                let why = if socket.hello.is_some() {
+                let reason = if socket.hello.is_some() {
                     "its member is connected already, or is of another cluster"
                 } else {
                     "it sent no Hello in time"
                 };
-                return self.close(now, number, why, inputs);
+                return self.close(now, number, reason, inputs);
             }
             LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
         }
         match self.read(now, number, read_buffer, inputs) {
-            Ok(()) => self.finish_handshake(now, number),
-            Err(why) => self.close(now, number, &why, inputs),
+            Ok(()) => self.finish_tls_handshake(now, number),
+            Err(reason) => self.close(now, number, &reason, inputs),
         }
     }
 
@@ -692,21 +703,22 @@ impl Peers {
         if socket.stream.pipe.queued() > 0 {
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
-        if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
+        if let Err(StreamError::Pipe(PipeError::Tls(error))) = &read {
             // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
-            let (_, remote) = (socket.stream.pipe.flush(), socket.remote);
+            let _ = socket.stream.pipe.flush();
+            let remote = socket.remote;
             if let Some(address) = &socket.dialed {
-                self.handshakes.tls_failure = Some(format!("{address}: {why}"));
+                self.handshakes.tls_failure = Some(format!("{address}: {error}"));
             }
-            self.log_rejection(now, remote, &why.to_string());
+            self.log_rejection(now, remote, &error.to_string());
         }
         if read.is_err() {
-            self.note_other_scheme(number);
+            self.record_scheme_mismatch(number);
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
         if let Some(Socket { state: LinkState::Up { peer }, stream, .. }) = self.sockets.get(number) {
-            let traffic = self.traffic.of(*peer);
+            let traffic = self.traffic.of_peer(*peer);
             traffic.received_bytes.inc_by(stream.last_read_bytes as u64);
             if read.is_err() {
                 traffic.failed_reads.inc();
@@ -715,15 +727,16 @@ impl Peers {
         handled.and(read.map_err(|error| error.to_string()))
     }
 
-    /// While a cluster moves to TLS, a member that hangs up may only expect the other scheme. A takeover counts it.
-    fn note_other_scheme(&mut self, number: u64) {
+    /// Records a TLS failure if a dialed peer may have closed the connection only because one side uses TLS and the
+    /// other does not, which happens while a cluster migrates to TLS. A takeover then treats that peer as running.
+    fn record_scheme_mismatch(&mut self, number: u64) {
         if let Some(Socket { state: LinkState::Dialing { peer, .. }, dialed: Some(address), stream, .. }) =
             self.sockets.get_mut(number)
-            && self.options.addresses.get(peer).is_some_and(|it| !it.peer_urls.is_empty())
+            && self.options.addresses.get(peer).is_some_and(|addresses| !addresses.peer_urls.is_empty())
             && self.https.contains(*peer) != stream.pipe.tls().is_some()
         {
-            let why = || format!("{address}: only one of its URL and this member's asks for TLS");
-            self.handshakes.tls_failure.get_or_insert_with(why);
+            let describe_failure = || format!("{address}: only one of its URL and this member's asks for TLS");
+            self.handshakes.tls_failure.get_or_insert_with(describe_failure);
         }
     }
 
@@ -757,7 +770,7 @@ impl Peers {
             return Err("it may not have a link".to_owned());
         }
         if event.as_cluster_query() == Some(&ClusterQueryMessage::MembershipRequest) {
-            self.askers.insert(number);
+            self.membership_requests.insert(number);
             return Ok(());
         }
         let from = match (state, hello_sender) {
@@ -768,7 +781,7 @@ impl Peers {
             (_, Some(node)) if !self.has_capacity_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
-            (_, Some(node)) if node != self.me => {
+            (_, Some(node)) if node != self.own_id => {
                 self.check_certificate(now, number, node)?;
                 if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event
                     && let Route::Hold(input) = Route::of(hello, self.links.contains_key(&node))
@@ -780,7 +793,8 @@ impl Peers {
                 node
             }
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
-            // A newcomer does not know that it is held back.
+            // A newcomer does not know that it waits for the core's decision, so ignore the messages that it sends
+            // meanwhile.
             (_, None) if has_hello => return Ok(()),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
@@ -805,13 +819,13 @@ impl Peers {
     }
 
     pub(crate) fn needs_membership(&self) -> bool {
-        !self.askers.is_empty()
+        !self.membership_requests.is_empty()
     }
 
-    /// Answers the connections that have asked for the membership, and closes those that are no links. A membership fits into
-    /// the buffer of a new socket.
+    /// Sends the membership to the connections that have requested it, and closes those that are not links. One flush
+    /// is enough for those, because a membership fits into the buffer of a new socket.
     pub(crate) fn send_membership(&mut self, membership: &Membership) {
-        for number in std::mem::take(&mut self.askers) {
+        for number in std::mem::take(&mut self.membership_requests) {
             if let Some(Socket { state: LinkState::Up { .. }, stream, has_unsent, .. }) = self.sockets.get_mut(number) {
                 stream.push_cluster_query(ClusterQueryMessage::Membership(Some(Box::new(membership.clone()))));
                 enqueue_once(&mut self.unsent, has_unsent, number);
@@ -820,7 +834,7 @@ impl Peers {
                 continue;
             }
             let Socket { mut stream, remote, .. } = self.sockets.remove(number).expect("the socket was just found");
-            let tls = stream.pipe.tls().filter(|tls| tls.identifies());
+            let tls = stream.pipe.tls().filter(|tls| tls.is_authenticated());
             let is_known = tls.is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
             stream.push_cluster_query(ClusterQueryMessage::Membership(is_known.then(|| Box::new(membership.clone()))));
             if let Err(error) = stream.pipe.flush() {
@@ -829,7 +843,8 @@ impl Peers {
         }
     }
 
-    /// Performs [`iosdb_core::Output::Newcomer`], unless the newcomer has gone or has got the link meanwhile.
+    /// Performs [`iosdb_core::Output::Newcomer`], unless the newcomer has disconnected or has become the link
+    /// meanwhile.
     pub(crate) fn respond_to_newcomer(
         &mut self,
         now: Time,
@@ -837,19 +852,19 @@ impl Peers {
         rejection: Option<&PeerMessage>,
         inputs: &mut VecDeque<Input>,
     ) {
-        let held = self.sockets.iter_mut().find_map(|(number, socket)| {
+        let newcomer = self.sockets.iter_mut().find_map(|(number, socket)| {
             let hello = socket.hello.as_ref().filter(|hello| (hello.node, hello.start()) == (peer, start))?.clone();
             matches!(socket.state, LinkState::Unidentified { .. }).then_some((number, socket, hello))
         });
-        let Some((number, socket, hello)) = held else { return };
+        let Some((number, socket, hello)) = newcomer else { return };
         if let Some(rejection) = rejection {
             socket.stream.push_control(Encoder::default().encode(rejection).expect("a refusal fits into a frame"));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
-            if let PeerMessage::Refused { why, .. } = rejection
+            if let PeerMessage::Refused { why: reason, .. } = rejection
                 && let Some(suppressed) = self.rejection_log.record(now)
             {
                 let address = socket.remote;
-                tracing::warn!(%peer, %address, %why, suppressed, "refused a second process of a connected member");
+                tracing::warn!(%peer, %address, why = %reason, suppressed, "refused a second process of a connected member");
             }
         } else {
             self.link_up(now, number, peer, inputs);
@@ -886,19 +901,19 @@ impl Peers {
         inputs.push_back(Input::Link { peer, up: true });
     }
 
-    fn close(&mut self, now: Time, number: u64, why: &str, inputs: &mut VecDeque<Input>) {
+    fn close(&mut self, now: Time, number: u64, reason: &str, inputs: &mut VecDeque<Input>) {
         let socket = self.sockets.remove(number).expect("a socket is closed only once");
         match socket.state {
-            LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, why),
+            LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, reason),
             LinkState::Unidentified { .. } if socket.is_admitted.is_some() => {}
             LinkState::Unidentified { .. } => {
                 if let Some(suppressed) = self.unidentified_close_log.record(now) {
-                    tracing::warn!(why, suppressed, "closed a connection to the peer port");
+                    tracing::warn!(why = reason, suppressed, "closed a connection to the peer port");
                 }
             }
             LinkState::Up { peer } => {
-                tracing::debug!(%peer, why, "link down");
-                self.reachability.record_failure(now, peer, why);
+                tracing::debug!(%peer, why = reason, "link down");
+                self.reachability.record_failure(now, peer, reason);
                 self.links.remove(&peer);
                 inputs.push_back(Input::Link { peer, up: false });
                 self.schedule_redial(now, peer);

@@ -202,7 +202,7 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
 fn members_whose_names_do_not_resolve_find_each_other_through_a_third() {
     let listeners = [(); 3].map(|()| listener());
     let hosts = ["127.0.0.1", "n1.invalid", "n2.invalid"].into_iter().zip(&listeners);
-    let names = (0..).map(NodeId).zip(hosts.map(|(host, (_, at))| format!("{host}:{}", at.port()))).collect();
+    let names = (0..).map(NodeId).zip(hosts.map(|(host, (_, address))| format!("{host}:{}", address.port()))).collect();
     let mut id = 0..;
     let mut sides = listeners.map(|(listener, _)| PeerSide::with_host_names(id.next().unwrap(), &names, listener));
     run(&mut sides.each_mut(), &mut Time(1), |sides| sides[2].has_received(1, &hello(NodeId(1))));
@@ -266,10 +266,10 @@ fn every_address_of_a_peers_name_is_tried() {
     let (misconfigured, _) = listener();
     let mut misconfigured =
         PeerSide::with_host_names(1, &addresses_with("no-such-name.invalid:1".to_owned()), misconfigured);
-    let mut turns = 0;
+    let mut iterations = 0;
     run(&mut [&mut misconfigured], &mut now, |_| {
-        turns += 1;
-        turns > 50
+        iterations += 1;
+        iterations > 50
     });
     assert_eq!(misconfigured.link_events(0, true), 0);
 }
@@ -278,7 +278,7 @@ fn every_address_of_a_peers_name_is_tried() {
 #[test]
 fn connect_times_out_and_is_retried() {
     let (mut low, mut high) = pair();
-    // One connection fills the listener's backlog, so further attempts get no answer.
+    // One connection fills the listener's backlog, so further attempts get no response.
     rustix::net::listen(low.peers.listener(), 0).unwrap();
     let _waiting = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let start = Time(1);
@@ -358,8 +358,8 @@ fn links_to_non_members_are_limited() {
 fn unidentified_peer_gets_no_ack() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    let piece = Chunk::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };
-    socket.write_all(&piece.head()).unwrap();
+    let chunk = Chunk::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };
+    socket.write_all(&chunk.head()).unwrap();
     socket.set_nonblocking(true).unwrap();
     run(&mut [&mut low], &mut Time(1), |_| socket.peek(&mut [0]).is_ok());
     assert_eq!(socket.read(&mut [0; 8]).unwrap(), 0);

@@ -74,7 +74,7 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     assert!(lines.lines().count() == 2 && lines.contains("peer=n1 ") && lines.contains("peer=n2 "), "{lines}");
     assert!(lines.contains("its configuration has an address for this member that is reachable"), "{lines}");
 
-    // n2 is configured to reach n0 at the address of n1, and n1 answers with its own id.
+    // n2 is configured to reach n0 at the address of n1, and n1 responds with its own id.
     let address = high.peers.listener().address().unwrap();
     drop(third);
     let (own_listener, own_address) = listener();
