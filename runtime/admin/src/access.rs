@@ -1,4 +1,4 @@
-//! Advice for a client that a member does not let in.
+//! Hints for a user whose connection a member rejects because of TLS or missing permissions.
 
 use iosdb_engine_client::{MemberError, TlsError};
 

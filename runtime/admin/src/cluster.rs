@@ -18,6 +18,7 @@ use std::{
 /// Connect timeout for a local port.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The endpoints, TLS settings and timeout with which an administrative command reaches a cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// Client addresses as `host:port`. May be empty: see [`Cluster::addresses`].
@@ -39,11 +40,11 @@ pub enum ClusterError {
 }
 
 impl Cluster {
-    /// Timeout for probing whether a member answers at an address.
+    /// Timeout for probing whether a member responds at an address.
     pub const PROBE_TIMEOUT: Nanos = Nanos::millis(250);
 
     /// Client addresses: the endpoints, or else those in the configuration file, or else the default ports of this
-    /// machine. Each call looks again, so a caller that runs for long finds new members.
+    /// machine. The result is not cached, so that a long-running caller finds new members.
     pub fn addresses(&self) -> Result<Vec<String>, ConfigError> {
         match &self.config {
             _ if !self.endpoints.is_empty() => Ok(self.endpoints.clone()),
@@ -52,11 +53,13 @@ impl Cluster {
         }
     }
 
-    /// The timeout for one member. It is a part of the whole, so that a hung member does not block the command.
+    /// The timeout for a request to one member: a third of the total timeout, or up to 2 seconds if that is more. This
+    /// keeps one hung member from using up the time of the whole command.
     pub fn member_timeout(&self) -> Nanos {
         self.timeout.min(Nanos::secs(2)).max(Nanos(self.timeout.0 / 3))
     }
 
+    /// The connection target for `address`, with this cluster's TLS settings.
     pub fn at(&self, address: &str) -> Target {
         Target { address: address.into(), tls: self.tls.clone() }
     }
@@ -66,57 +69,61 @@ impl Cluster {
         Ok(Operator::with_tls(self.addresses()?, self.timeout.into(), self.tls.clone())?)
     }
 
-    /// Asks each member which configuration is in force, and returns the newest one.
+    /// Queries each member for the configuration that is in force, and returns the newest one.
     pub fn in_force(&self) -> Result<InForce, ClusterError> {
         let cluster = self.clone();
         let mut errors = MemberErrors::default();
-        let mut answers = Vec::new();
-        let ask = move |endpoint: &str| {
+        let mut configurations = Vec::new();
+        let query = move |endpoint: &str| {
             send_request(cluster.at(endpoint), &ClientRequest::new(0, Admin::Membership), cluster.timeout)
         };
-        let mut race = Race::new(self.addresses()?, ask);
-        while let Some((endpoint, answer)) = race.next() {
-            match answer {
+        let mut race = Race::new(self.addresses()?, query);
+        while let Some((endpoint, response)) = race.next() {
+            match response {
                 Ok(ClientResponse::Membership { membership, .. }) => {
-                    answers.push(membership.in_force);
+                    configurations.push(membership.in_force);
                     race.finish_within(Self::PROBE_TIMEOUT);
                 }
                 Ok(other) => errors.push(&endpoint, MemberError::from_response(other)),
                 Err(error) => errors.push(&endpoint, error),
             }
         }
-        let newest = answers.into_iter().max_by_key(|answer| answer.epoch);
+        let newest = configurations.into_iter().max_by_key(|in_force| in_force.epoch);
         newest.ok_or(ClusterError::NoResponse(errors))
     }
 
     /// The endpoints on the default client ports of this machine. They belong to a single member, or to the members
     /// that `ios dev` started.
     fn local_endpoints(&self) -> Vec<String> {
-        let all: Vec<SocketAddr> =
+        let default_addresses: Vec<SocketAddr> =
             (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
         let is_listening = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-        let listening: Vec<String> = all.iter().filter(is_listening).map(SocketAddr::to_string).collect();
+        let listening: Vec<String> = default_addresses.iter().filter(is_listening).map(SocketAddr::to_string).collect();
         match listening.len() {
-            // The member may still be starting, and the client tries until its timeout.
-            0 => vec![all[0].to_string()],
+            // The member may still be starting, so the first default port is used. The client retries until its
+            // timeout.
+            0 => vec![default_addresses[0].to_string()],
             1 => listening,
             _ => self.members_among(listening),
         }
     }
 
-    /// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen
-    /// on these ports too. Their addresses must be left out: the client would take them for members that are down, and
-    /// would then refuse to use a one-member cluster (see `core/node/src/client/cluster.rs`).
+    /// Keeps the addresses at which a member responds, or all addresses if no member responds. Other programs may
+    /// listen on these ports too. Their addresses must be left out: the client would take them for members that are
+    /// down, and would then decline to use a one-member cluster (see `core/node/src/client/cluster.rs`).
     fn members_among(&self, listening: Vec<String>) -> Vec<String> {
         let is_member = |address: &String| {
             send_request(self.at(address), &ClientRequest::new(0, Body::Members), Self::PROBE_TIMEOUT).is_ok()
         };
-        let answers: Vec<bool> = std::thread::scope(|scope| {
+        let responded: Vec<bool> = std::thread::scope(|scope| {
             let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
             threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
         });
-        let members =
-            listening.iter().zip(answers).filter(|(_, answered)| *answered).map(|(address, _)| address.clone());
+        let members = listening
+            .iter()
+            .zip(responded)
+            .filter(|(_, has_responded)| *has_responded)
+            .map(|(address, _)| address.clone());
         let members: Vec<String> = members.collect();
         if members.is_empty() { listening } else { members }
     }
@@ -138,13 +145,13 @@ mod tests {
         let [member_address, other_address] =
             [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
         assert_eq!(cluster.members_among(vec![other_address.clone()]).len(), 1, "a silent port may be a hung member");
-        let answering = std::thread::spawn(move || {
+        let fake_member = std::thread::spawn(move || {
             let (mut socket, _) = member.accept().unwrap();
             let _ = socket.read(&mut [0; 64]).unwrap();
-            let answer = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
-            socket.write_all(&answer).unwrap();
+            let response = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
+            socket.write_all(&response).unwrap();
         });
         assert_eq!(cluster.members_among(vec![other_address, member_address.clone()]), [member_address]);
-        answering.join().unwrap();
+        fake_member.join().unwrap();
     }
 }

@@ -1,12 +1,12 @@
-//! The problems and warnings of a whole cluster, each with its next step.
+//! The logic of `ios doctor`: collects the problems and warnings of a whole cluster, each with its next step.
 
 use crate::{
     Cluster,
     diagnosis::{Diagnostic, LastResort, MEMBER_DOWN, diagnose, format_duration, hint::Hint, merge_shared},
-    health::{ClusterHealth, NoCommit, why_no_leader},
+    health::{ClusterHealth, NoCommit, no_leader_error},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
-    survival::Situation,
+    survival::ClusterSurvival,
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{Nanos, message::Quarantine};
@@ -16,7 +16,7 @@ use iosdb_server::{
 };
 use serde_json::{Value, json};
 
-/// Polls the members, makes a test commit, and returns the results with their findings.
+/// Polls the members, makes a test commit, and returns the results with their diagnostics.
 pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), ConfigError> {
     let health = ClusterHealth::check(cluster)?;
     let quorum_loss = if health.commit.is_err() { lost_quorum(cluster, &health.members) } else { None };
@@ -24,24 +24,25 @@ pub fn check(cluster: &Cluster) -> Result<(ClusterHealth, Vec<Diagnostic>), Conf
     Ok((health, diagnostics))
 }
 
-/// The findings that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
+/// The diagnostics that a member shows in its web console. Unlike `ios doctor`, this function makes no test commit,
 /// because viewing a web page must not write to the cluster.
 pub fn examine(overview: &Overview) -> Vec<Value> {
     let members = from_overview(overview);
-    let has_leader = statuses(&members).any(|status| status.leader.is_some_and(|it| status.reachable.contains(&it)));
-    let commit = if has_leader { Ok(Nanos::ZERO) } else { Err(why_no_leader(&members)) };
+    let has_leader =
+        statuses(&members).any(|status| status.leader.is_some_and(|leader_id| status.reachable.contains(&leader_id)));
+    let commit = if has_leader { Ok(Nanos::ZERO) } else { Err(no_leader_error(&members)) };
     all_diagnostics(&members, &commit, None).iter().map(|diagnostic| to_json(diagnostic, &members)).collect()
 }
 
-/// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding
-/// about a permanently lost quorum, if there is one.
+/// All diagnostics in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the
+/// diagnostic for a permanently lost quorum, if there is one.
 fn all_diagnostics(
     members: &[PolledMember],
     commit: &Result<Nanos, NoCommit>,
     quorum_loss: Option<Diagnostic>,
 ) -> Vec<Diagnostic> {
-    let is_taken_over =
-        leader(members).is_none() && members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
+    let is_taken_over = leader(members).is_none()
+        && members.iter().any(|member| matches!(member.quarantine(), Some(Quarantine::TakenOver(_))));
     // If the quorum is lost for good, it does not help to start members or to replace disks.
     let is_redundant = |diagnostic: &Diagnostic| {
         is_taken_over && diagnostic.name == MEMBER_DOWN
@@ -49,19 +50,22 @@ fn all_diagnostics(
     };
     let mut member_diagnostics =
         merge_shared(diagnose(members).into_iter().filter(|diagnostic| !is_redundant(diagnostic)));
-    for diagnostic in member_diagnostics.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
-        let advice = "it can join once the cluster has a leader".into();
-        *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), advice);
+    for diagnostic in
+        member_diagnostics.iter_mut().filter(|diagnostic| quorum_loss.is_some() && diagnostic.name == QUARANTINED.name)
+    {
+        let hint = "it can join once the cluster has a leader".into();
+        *diagnostic = Diagnostic::new(diagnostic.name, diagnostic.member, diagnostic.description.clone(), hint);
     }
     let commit_error = commit.as_ref().err().filter(|_| !is_taken_over);
-    let no_commit = quorum_loss.or_else(|| commit_error.map(|why| no_commit_diagnostic(members, why)));
-    let fragility = Situation::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.diagnostic());
+    let no_commit = quorum_loss.or_else(|| commit_error.map(|error| no_commit_diagnostic(members, error)));
+    let fragility =
+        ClusterSurvival::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.diagnostic());
     let mut diagnostics: Vec<Diagnostic> = no_commit.into_iter().chain(member_diagnostics).chain(fragility).collect();
     diagnostics.sort_by_key(|diagnostic| !diagnostic.is_current);
     diagnostics
 }
 
-fn no_commit_diagnostic(members: &[PolledMember], why: &NoCommit) -> Diagnostic {
+fn no_commit_diagnostic(members: &[PolledMember], error: &NoCommit) -> Diagnostic {
     let name = match leader(members) {
         Some(_) => COMMITS_STALLED.name,
         None if statuses(members).next().is_none() => MEMBER_DOWN,
@@ -74,17 +78,18 @@ fn no_commit_diagnostic(members: &[PolledMember], why: &NoCommit) -> Diagnostic 
             && member.access_error().is_none()
     };
     if !members.iter().any(may_be_stopped) {
-        let advice = "solve the problems below; if there are none, see the logs of the members";
-        return Diagnostic::new(name, None, why.to_string(), advice.into());
+        let hint = "solve the problems below; if there are none, see the logs of the members";
+        return Diagnostic::new(name, None, error.to_string(), hint.into());
     }
-    let mut advice = Hint::from("start the stopped members below until a quorum runs");
+    let mut hint = Hint::from("start the stopped members below until a quorum runs");
     if leader(members).is_none() {
         let recovery = takeover(members).unwrap_or_else(|| "see `ios recover --help`".into());
-        advice = advice.with_last_resort(recovery.handshake_of("only if too many members are lost for good,"));
+        hint = hint.with_last_resort(recovery.prefixed_with("only if too many members are lost for good,"));
     }
-    Diagnostic::new(name, None, why.to_string(), advice)
+    Diagnostic::new(name, None, error.to_string(), hint)
 }
 
+/// The last line of `ios doctor`: the number of problems, and whether the cluster commits writes.
 pub fn summary(diagnostics: &[Diagnostic], members: &[PolledMember], commit: &Result<Nanos, NoCommit>) -> String {
     let cluster_state = match (leader(members), commit) {
         (Some(leader), Ok(latency)) => {
@@ -161,7 +166,7 @@ mod tests {
         for member in &mut members {
             member.start.as_mut().unwrap().is_local = false;
         }
-        let diagnostics = all_diagnostics(&members, &Err(why_no_leader(&members)), None);
+        let diagnostics = all_diagnostics(&members, &Err(no_leader_error(&members)), None);
         let mut text: String = diagnostics.iter().map(|diagnostic| diagnostic.paragraph(&members) + "\n").collect();
         text += &last_resorts_section(&diagnostics, &members).unwrap();
         expect![[r#"

@@ -1,4 +1,5 @@
-//! Makes the names of new files and directories survive a power loss. A sync of a file does not cover its name.
+//! Creates files and directories so that their names survive a power loss. Syncing a file does not persist its
+//! directory entry, so the parent directory is synced too.
 
 use iosdb_server::GuardedPath;
 use rustix::fs::OFlags;
@@ -41,11 +42,12 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Creates the missing directories that lead to `path`.
 pub fn create_ancestors(path: &Path) -> io::Result<()> {
-    let ancestors: Vec<&Path> = path.ancestors().skip(1).filter(|it| it.file_name().is_some()).collect();
+    let ancestors: Vec<&Path> = path.ancestors().skip(1).filter(|ancestor| ancestor.file_name().is_some()).collect();
     ancestors.into_iter().rev().try_for_each(|directory| create_directory(directory, 0o777))
 }
 
-/// Removes the files `NAME.NUMBER.part` of killed processes. A process that still writes such a file holds its lock.
+/// Removes the files `NAME.PID.part` that killed processes have left behind, if `is_ours` accepts `NAME`. A process
+/// that is still writing such a file holds a lock on it, so locked files are kept.
 pub fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part")

@@ -7,13 +7,19 @@ use iosdb_engine_client::EditOutcome;
 pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
     let with_values = edit.moves.keys().chain(edit.reserve.keys()).chain(edit.roles.keys()).copied().collect();
     let affected = edit.add.union(edit.remove).union(edit.replace).union(with_values);
-    let place = |id| Some(after.placement(id)).filter(|it| *it != Placement::default()).map(|it| format!(" and {it}"));
-    let place = |id| place(id).unwrap_or_default();
+    let placement_suffix = |id| {
+        Some(after.placement(id))
+            .filter(|placement| *placement != Placement::default())
+            .map(|placement| format!(" and {placement}"))
+    };
+    let placement_suffix = |id| placement_suffix(id).unwrap_or_default();
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
         (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and may join"),
         (None, None) if before.reservations.contains_key(&id) => format!("{id} is no longer reserved"),
         (None, None) => format!("{id} is not a member"),
-        (None, Some(new)) => format!("{id} is a member now, with disk {}{}", short_nonce(new.nonce), place(id)),
+        (None, Some(new)) => {
+            format!("{id} is a member now, with disk {}{}", short_nonce(new.nonce), placement_suffix(id))
+        }
         (Some(_), None) if before.leader == Some(id) => {
             format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
         }

@@ -31,9 +31,9 @@ const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum timeout for a test commit, and for the last check of `--wait`. Without this minimum, healthy members
 /// could fail a check just because little time was left.
 const CHECK_TIMEOUT_MIN: Nanos = Nanos::secs(1);
-/// `--probe` reads no more of an answer. That of a member has a few lines.
+/// `--probe` reads at most this much of a response. A member's response has only a few lines.
 const PROBE_BYTES_MAX: usize = 64 << 10;
-/// Members load renewed certificates within this time, so waiting may end an error of TLS.
+/// Members load renewed certificates within this time, so a TLS error may go away during it.
 const RELOAD_TIME: Nanos = Nanos::secs(5);
 
 /// Checks the cluster. If `wait` is given, repeats the check until it passes or `wait` has elapsed.
@@ -42,8 +42,8 @@ pub fn check(cluster: &Cluster, wait: Option<Nanos>) -> Result<(ClusterHealth, V
     let deadline = wait.map(|wait| clock.now() + wait);
     let reloaded_at = clock.now() + RELOAD_TIME;
     loop {
-        let left = deadline.map_or(cluster.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
-        let (health, lines) = check_once(&Cluster { timeout: cluster.timeout.min(left), ..cluster.clone() })?;
+        let time_left = deadline.map_or(cluster.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
+        let (health, lines) = check_once(&Cluster { timeout: cluster.timeout.min(time_left), ..cluster.clone() })?;
         let is_last_check = deadline.is_none_or(|deadline| clock.now() >= deadline);
         let has_tls_error = health.members.iter().any(|member| matches!(member.error(), Some(MemberError::Tls(_))));
         let is_hopeless = have_permanent_errors(&health.members) && !(has_tls_error && clock.now() < reloaded_at);
@@ -54,27 +54,27 @@ pub fn check(cluster: &Cluster, wait: Option<Nanos>) -> Result<(ClusterHealth, V
     }
 }
 
-/// Whether the answer to `/readyz` has the status 200, and its body. In HTTP/1.0, the body is not split into chunks and
-/// ends with the connection.
+/// Requests `/readyz`. Returns whether the response has the status 200, and its body. The request uses HTTP/1.0, so
+/// that the body is not chunked and ends when the connection closes.
 pub fn query_readiness(address: &str, timeout: Nanos) -> io::Result<(bool, String)> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
     let mut socket = connect(address, timeout)?;
     socket.write_all(format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = [0; 1024];
-    while answer.len() < PROBE_BYTES_MAX {
+    while response.len() < PROBE_BYTES_MAX {
         let time_left = Some(until(clock.now(), deadline)).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut)?;
         socket.set_read_timeout(Some(time_left))?;
         match socket.read(&mut chunk) {
             Ok(0) => break,
-            Ok(length) => answer.extend(&chunk[..length]),
+            Ok(length) => response.extend(&chunk[..length]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
             Err(error) => return Err(error),
         }
     }
-    let answer = String::from_utf8_lossy(&answer);
-    let parts = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1."));
+    let response = String::from_utf8_lossy(&response);
+    let parts = response.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1."));
     let (head, body) = parts.ok_or_else(|| io::Error::other("it does not speak HTTP"))?;
     Ok((head.split_whitespace().nth(1) == Some("200"), body.to_owned()))
 }
@@ -102,12 +102,12 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 pub enum NoCommit {
     #[error("no member answers from here, so the state of the cluster is unknown")]
     NoResponse,
-    /// The first two numbers leave readers out. `readers` is how many of those answer.
+    /// `responding` and `member_count` do not include readers. `readers` is the number of readers that respond.
     #[error(
-        "new writes cannot be committed: there is no leader, and {answered} of {member_count} members answer{}",
+        "new writes cannot be committed: there is no leader, and {responding} of {member_count} members answer{}",
         if *readers > 0 { ", not counting readers" } else { "" }
     )]
-    NoLeader { answered: usize, member_count: usize, readers: usize },
+    NoLeader { responding: usize, member_count: usize, readers: usize },
     #[error(
         "new writes cannot be committed: {leader}, the leader, {}: {error}",
         if matches!(error, MemberError::Refused(_)) { "refuses" } else { "does not answer" }
@@ -132,8 +132,8 @@ impl ClusterHealth {
             let members = query_all(cluster)?;
             // Waiting for a hung member may have used up the timeout, so the test commit has a minimum timeout of its
             // own.
-            let left = deadline.since(clock.now());
-            let commit = test_commit(cluster, &members, left.max(cluster.timeout.min(CHECK_TIMEOUT_MIN)));
+            let time_left = deadline.since(clock.now());
+            let commit = test_commit(cluster, &members, time_left.max(cluster.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports predate the commit and may still show no leader although the election has ended. So the
                 // reports are fetched again.
@@ -155,7 +155,8 @@ impl ClusterHealth {
         mut wait: impl FnMut() -> bool,
         mut request_again: impl FnMut(&PolledMember) -> PolledMember,
     ) {
-        let Some(committed) = leader(&self.members).and_then(PolledMember::status).map(|it| it.commit_index) else {
+        let Some(committed) = leader(&self.members).and_then(PolledMember::status).map(|status| status.commit_index)
+        else {
             return;
         };
         let lags = |member: &PolledMember| member.status().is_some_and(|status| status.applied < committed);
@@ -163,9 +164,10 @@ impl ClusterHealth {
         let mut lagging: Vec<_> = healthy.filter(|(member, _)| lags(member)).collect();
         while !lagging.is_empty() && wait() {
             lagging.retain_mut(|(member, line)| {
-                let again = request_again(member);
-                line.problem = again.response.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
-                line.problem.is_none() && lags(&again)
+                let polled_again = request_again(member);
+                line.problem =
+                    polled_again.response.as_ref().err().map(|error| format!("it has stopped answering: {error}"));
+                line.problem.is_none() && lags(&polled_again)
             });
         }
         for (_, line) in lagging {
@@ -206,29 +208,31 @@ fn pause(time: Duration) {
 /// quorum must store them durably. Returns the duration of the first commit.
 fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> Result<Nanos, NoCommit> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
-    let Some((leader, id)) = found else {
-        return Err(why_no_leader(members));
+    let Some((leader, cluster_id)) = found else {
+        return Err(no_leader_error(members));
     };
     let failed = |error| NoCommit::Leader { leader: leader.name(), error };
-    let register =
-        |address| (address, query_member(id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout));
+    let register = |address| {
+        (address, query_member(cluster_id, cluster.at(address), &ClientRequest::new(0, Body::Register), timeout))
+    };
     let mut clock = Clock::default();
     let started = clock.now();
-    let (address, answer) = match register(leader.route()) {
-        // The member in between does not forward.
-        (_, Ok(ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: to }, .. }))
-            if leader.through.is_some() && to == leader.node =>
+    let (address, response) = match register(leader.route()) {
+        // The member through which the leader was reached does not forward requests, so the leader's own address is
+        // tried.
+        (_, Ok(ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: leader_hint }, .. }))
+            if leader.through.is_some() && leader_hint == leader.node =>
         {
             register(&leader.endpoint)
         }
-        answered => answered,
+        result => result,
     };
-    match answer {
+    match response {
         Ok(ClientResponse::Registered { session, .. }) => {
             let latency = clock.now().since(started);
             // If closing fails, the session simply expires.
             let close = ClientRequest::new(0, Body::Close { session });
-            let _ = query_member(id, cluster.at(address), &close, timeout.min(Nanos::secs(1)));
+            let _ = query_member(cluster_id, cluster.at(address), &close, timeout.min(Nanos::secs(1)));
             Ok(latency)
         }
         Ok(other) => Err(failed(MemberError::from_response(other))),
@@ -236,13 +240,13 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Nanos) -> R
     }
 }
 
-pub(crate) fn why_no_leader(members: &[PolledMember]) -> NoCommit {
+pub(crate) fn no_leader_error(members: &[PolledMember]) -> NoCommit {
     let votes = |node: &&NodeId| !is_reader(members, **node);
-    let answered = statuses(members).map(|status| &status.node).filter(votes).count();
-    let readers = statuses(members).count() - answered;
+    let responding = statuses(members).map(|status| &status.node).filter(votes).count();
+    let readers = statuses(members).count() - responding;
     match statuses(members).map(|status| status.members.iter().filter(votes).count()).max() {
         None => NoCommit::NoResponse,
-        Some(member_count) => NoCommit::NoLeader { answered, member_count, readers },
+        Some(member_count) => NoCommit::NoLeader { responding, member_count, readers },
     }
 }
 
@@ -271,7 +275,7 @@ impl HealthLine {
     }
 
     pub fn to_line(&self) -> String {
-        let address = self.address.iter().map(|at| format!(" {at}")).collect::<String>();
+        let address = self.address.iter().map(|address| format!(" {address}")).collect::<String>();
         let latency =
             self.latency.iter().map(|latency| format!(" took={}", format_duration(*latency))).collect::<String>();
         let problem = self.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
@@ -312,11 +316,11 @@ mod tests {
     fn a_member_is_healthy_only_once_it_has_caught_up() {
         let applied_up_to = |applied| member(1, |report| report.status.applied = Index(applied));
         let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Nanos::millis(1)) };
-        let problem = |answers: Vec<PolledMember>| {
+        let problem = |responses: Vec<PolledMember>| {
             let mut lines = health.lines();
-            let mut rounds = 0..answers.len();
-            let mut answers = answers.into_iter();
-            health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
+            let mut rounds = 0..responses.len();
+            let mut responses = responses.into_iter();
+            health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| responses.next().unwrap());
             lines.into_iter().find_map(|line| line.problem)
         };
         assert_eq!(problem(vec![applied_up_to(9), applied_up_to(10)]), None);
@@ -330,13 +334,13 @@ mod tests {
 
     #[test]
     fn the_test_commit_fails_without_a_leader() {
-        let why = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Nanos::secs(1)).unwrap_err().to_string();
-        assert_eq!(why, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
+        let message = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Nanos::secs(1)).unwrap_err().to_string();
+        assert_eq!(message, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
     }
 
     #[test]
     fn unreachable_cluster_has_unknown_state() {
-        let why = test_commit(&cluster(), &[silent(0), silent(1)], Nanos::secs(1)).unwrap_err().to_string();
-        assert_eq!(why, "no member answers from here, so the state of the cluster is unknown");
+        let message = test_commit(&cluster(), &[silent(0), silent(1)], Nanos::secs(1)).unwrap_err().to_string();
+        assert_eq!(message, "no member answers from here, so the state of the cluster is unknown");
     }
 }

@@ -1,7 +1,7 @@
 //! What an operator does with a running cluster: poll its [`members`], check its [`health`], find its problems
 //! ([`doctor`]), replace a lost disk ([`new_disk`]), and copy its state ([`backup`]). Start at [`Cluster`].
 //!
-//! Calls block, and print nothing. The advice in findings and errors names the commands of `ios`.
+//! Calls block, and print nothing. The hints in diagnostics and errors refer to the commands of `ios`.
 
 pub mod access;
 pub mod backup;

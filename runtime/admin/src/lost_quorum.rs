@@ -1,4 +1,4 @@
-//! The advice of `ios doctor` for a cluster that has permanently lost its quorum.
+//! The diagnostic and recovery procedure that `ios doctor` gives for a cluster that has permanently lost its quorum.
 
 use crate::{
     Cluster,
@@ -22,8 +22,9 @@ use iosdb_net::names::{host_of, is_loopback};
 const FIND_DISKS: &str = "keep every directory, and look for the lost disks. If one can still be read, start its \
     member with it, on another machine if necessary";
 
-/// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
-/// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
+/// The diagnostic for a permanently lost quorum. A member counts as lost only if its data directory is known to be
+/// gone, or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2
+/// quorum.
 pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagnostic> {
     if members.iter().all(PolledMember::lacks_data) {
         let mount = "if the disks are not mounted, mount them and restart the members";
@@ -33,7 +34,9 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
     }
     let has_lost_disk = |member: &&PolledMember| {
         member.lacks_data()
-            || member.status().is_some_and(|it| matches!(it.role, ReportedRole::Learner | ReportedRole::Quarantined))
+            || member
+                .status()
+                .is_some_and(|status| matches!(status.role, ReportedRole::Learner | ReportedRole::Quarantined))
     };
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
@@ -41,13 +44,17 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
     let runs_without_directory = |member: &PolledMember| {
         member.response.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
-    let is_replaced = members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
-    if leader(members).is_some() || is_replaced || is_new_cluster(members) || members.iter().any(runs_without_directory)
+    let is_taken_over = members.iter().any(|member| matches!(member.quarantine(), Some(Quarantine::TakenOver(_))));
+    if leader(members).is_some()
+        || is_taken_over
+        || is_new_cluster(members)
+        || members.iter().any(runs_without_directory)
     {
         return None;
     }
-    // A recovery has begun here, and that member never starts again.
-    let is_sealed = |it: &&PolledMember| !it.is_connected && it.start.as_ref().is_some_and(StartInfo::is_sealed);
+    // A sealed disk means that a recovery has begun, and its member will never start again.
+    let is_sealed =
+        |member: &&PolledMember| !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed);
     let sealed: NodeSet = members.iter().filter(is_sealed).filter_map(|member| member.node).collect();
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let forked: NodeSet = reports.flat_map(|report| report.forks.iter().copied()).collect();
@@ -76,41 +83,49 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Diagno
         "the data of {} is gone or may not vote, and the remaining members are not a quorum",
         member_names(lost_members)
     );
-    // `ios recover` combines only disks of the store.
-    let combines = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
-    match takeover(members).filter(|_| !combines) {
+    // `ios recover` can combine only disks of the key-value store, not those of an embedded service.
+    let should_combine = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
+    match takeover(members).filter(|_| !should_combine) {
         Some(takeover) => {
-            Some(diagnostic(&cause, FIND_DISKS, takeover.handshake_of("if no newer disk can be brought back,")))
+            Some(diagnostic(&cause, FIND_DISKS, takeover.prefixed_with("if no newer disk can be brought back,")))
         }
-        None if members.iter().all(|it| it.lacks_data() || it.response.is_ok()) && freshest(members).is_none() => None,
+        None if members.iter().all(|member| member.lacks_data() || member.response.is_ok())
+            && freshest(members).is_none() =>
+        {
+            None
+        }
         None => Some(recovery_diagnostic(&cause, lost_members, members)),
     }
 }
 
-/// The members that answer with data of the cluster.
+/// The members that respond and have data of the cluster.
 fn survivors(members: &[PolledMember]) -> impl Iterator<Item = (&PolledMember, &Status)> {
-    let answering =
+    let responding =
         members.iter().filter_map(|member| Some((member, member.status().filter(|status| status.cluster.is_some())?)));
-    answering.filter(|(member, _)| member.quarantine().is_none_or(|reason| reason.mark().is_some()))
+    responding.filter(|(member, _)| member.quarantine().is_none_or(|reason| reason.mark().is_some()))
 }
 
+/// The survivor with the most recent log. In a tie, a member that takes part in consensus is preferred.
 fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
-    let takes_part = |it: &Status| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner);
-    survivors(members).max_by_key(|(_, it)| (it.commit_index, it.last, takes_part(it), !is_reader(members, it.node)))
+    let takes_part = |status: &Status| !matches!(status.role, ReportedRole::Quarantined | ReportedRole::Learner);
+    survivors(members).max_by_key(|(_, status)| {
+        (status.commit_index, status.last, takes_part(status), !is_reader(members, status.node))
+    })
 }
 
-/// Whether another disk may have writes that the freshest lacks, or all together are certain to have every write.
+/// Whether combining all surviving disks saves more than a takeover by the freshest one. It does if another disk may
+/// have writes that the freshest lacks, or if only the disks together are certain to have every committed write.
 fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> bool {
     let Some((_, best)) = freshest(members) else { return true };
-    let voters =
-        survivors(members).filter(|(_, it)| !matches!(it.role, ReportedRole::Quarantined | ReportedRole::Learner));
+    let voters = survivors(members)
+        .filter(|(_, status)| !matches!(status.role, ReportedRole::Quarantined | ReportedRole::Learner));
     let is_complete = |disks| !quorums.has_phase2_quorum(quorums.members().difference(disks));
     survivors(members).any(|(_, other)| {
         other.last > best.last || other.node != best.node && (best.log_incomplete || best.unknown > 0)
-    }) || is_complete(voters.map(|(_, it)| it.node).collect()) && !is_complete(NodeSet::only(best.node))
+    }) || is_complete(voters.map(|(_, status)| status.node).collect()) && !is_complete(NodeSet::only(best.node))
 }
 
-/// Goes on with the freshest disk alone.
+/// The procedure that continues the cluster from the freshest disk alone.
 pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
     let (member, status) = freshest(members)?;
     let voters = status.members.iter().copied().filter(|id| !is_reader(members, *id));
@@ -141,11 +156,11 @@ pub fn takeover(members: &[PolledMember]) -> Option<LastResort> {
 
 fn diagnostic(cause: &str, safe_step: &str, last_resort: LastResort) -> Diagnostic {
     let description = format!("new writes cannot be committed: {cause}");
-    let advice = Hint::from(safe_step).with_last_resort(last_resort);
-    Diagnostic::new(iosdb_server::conditions::NO_LEADER.name, None, description, advice)
+    let hint = Hint::from(safe_step).with_last_resort(last_resort);
+    Diagnostic::new(iosdb_server::conditions::NO_LEADER.name, None, description, hint)
 }
 
-/// A finding with the commands that make a new cluster from the disks that are left. The commands first *seal* each
+/// A diagnostic with the commands that build a new cluster from the remaining disks. The commands first *seal* each
 /// disk, which prevents its member from ever voting again.
 fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMember]) -> Diagnostic {
     let mut text = "if that data cannot be brought back, combine the disks that are left into a new cluster. \
@@ -157,9 +172,9 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
         return diagnostic(cause, FIND_DISKS, text.into());
     }
-    let place = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
-        place if place.is_empty() => place,
-        place => format!("  #{place}"),
+    let machine_comment = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
+        suffix if suffix.is_empty() => suffix,
+        suffix => format!("  #{suffix}"),
     };
     let recover = |(member, start): &(&PolledMember, &StartInfo), step: String| {
         let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
@@ -170,35 +185,39 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
             }
             false => format!("--config {}", quoted(&start.startup_options.config)),
         };
-        format!("{program} recover {step} {cluster}{}", place(member))
+        format!("{program} recover {step} {cluster}{}", machine_comment(member))
     };
     let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
         let seal = recover(survivor, format!("seal {}", quoted(&start.startup_options.data)));
         let may_run = member.is_connected || start.manager() == Manager::Systemd;
-        let stop = may_run.then(|| format!("{}{}", start.startup_options.stop, place(member)));
+        let stop = may_run.then(|| format!("{}{}", start.startup_options.stop, machine_comment(member)));
         stop.into_iter().chain([seal])
     };
     let mut commands: Vec<String> = survivors.iter().flat_map(seal).collect();
-    let home = &survivors[0].1.startup_options.machine;
-    let beside = survivors[0].1.startup_options.data.trim_end_matches('/');
+    let build_machine = &survivors[0].1.startup_options.machine;
+    let copy_prefix = survivors[0].1.startup_options.data.trim_end_matches('/');
     let mut disks = Vec::new();
     for (member, StartInfo { startup_options, .. }) in &survivors {
-        let is_copied = startup_options.machine != *home;
+        let is_copied = startup_options.machine != *build_machine;
         let disk =
-            quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { startup_options.data.clone() });
+            quoted(&if is_copied { format!("{copy_prefix}.{}", member.name()) } else { startup_options.data.clone() });
         if member.node.is_some_and(|id| lost_members.contains(id)) {
             text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
         }
         if is_copied {
             let data = quoted(&startup_options.data);
-            text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", startup_options.machine);
-            // Only a whole copy gets the name. gzip notices a transfer that broke off between two files.
+            text += &format!(
+                " Without ssh, copy {}:{data} to {build_machine}:{disk} in another way.",
+                startup_options.machine
+            );
+            // The copy gets its final name only once it is complete. gzip detects a transfer that broke off between two
+            // files, which tar alone would not.
             let pack = quoted(&format!("cd {data} && tar -czf - member"));
             let host = quoted(ssh_host(&member.endpoint, &startup_options.machine));
-            let place = place(survivors[0].0);
+            let comment = machine_comment(survivors[0].0);
             let copy = format!(r#"ssh -- {host} {pack} | tar -C "$part" -xzf -"#);
             let create = format!(r#"part=$(mktemp -d -p "$(dirname {disk})")"#);
-            commands.push(format!(r#"{create} && {copy} && mv -T "$part" {disk}{place}"#));
+            commands.push(format!(r#"{create} && {copy} && mv -T "$part" {disk}{comment}"#));
         }
         disks.push(disk);
     }
@@ -206,7 +225,8 @@ fn recovery_diagnostic(cause: &str, lost_members: NodeSet, members: &[PolledMemb
     diagnostic(cause, FIND_DISKS, LastResort { text: text + " Each command says what comes next", commands })
 }
 
-/// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
+/// The host to pass to ssh: the host in the member's `endpoint`, because other machines may not be able to resolve the
+/// name `machine`. If `endpoint` is a loopback or wildcard address, `machine` is used.
 fn ssh_host<'a>(endpoint: &'a str, machine: &'a str) -> &'a str {
     let host = host_of(endpoint);
     if is_loopback(endpoint) || matches!(host, "" | "0.0.0.0" | "::") { machine } else { host }

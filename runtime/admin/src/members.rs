@@ -32,16 +32,17 @@ use iosdb_server::{
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
-/// How long the remaining endpoints get once all members have answered in some way.
+/// How much longer to wait for the remaining endpoints once every member's report has arrived, directly or relayed.
 const STRAGGLER_TIMEOUT: Nanos = Nanos::millis(250);
 
 /// A member, or an address at which one is expected.
 pub struct PolledMember {
     /// The member's client address, as `host:port`.
     pub endpoint: String,
-    /// The endpoint of another member, if that has relayed the report. `endpoint` then may not work from here.
+    /// The endpoint of the member that relayed the report, if it was relayed. In that case, `endpoint` may be
+    /// unreachable from this machine.
     pub through: Option<String>,
-    /// The member's id. If it did not answer, this is the id that other members associate with its address.
+    /// The member's id. If it did not respond, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
     pub response: Result<Report, NoReport>,
@@ -50,21 +51,23 @@ pub struct PolledMember {
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
     /// `latency`.
     pub clock_offset_ns: i64,
-    /// Whether a process accepted the connection, even if it did not answer as a member.
+    /// Whether a process accepted the connection, even if it did not respond as a member.
     pub is_connected: bool,
     /// How the member was started, if that is known from its own report or from another member's.
     pub start: Option<StartInfo>,
 }
 
+/// Why there is no report from a member.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NoReport {
     #[error("{}", without_errno(.0))]
     Failed(#[from] MemberError),
-    /// The member that has asked all others has no link to this one.
+    /// The member that ran the cluster-wide query has no connection to this member.
     #[error("no link from {0}")]
     NoLink(NodeId),
 }
 
+/// How and where a member was started.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartInfo {
     /// The member's own description of how it was started.
@@ -75,7 +78,7 @@ pub struct StartInfo {
     pub is_blank: bool,
 }
 
-/// The cluster's time of day, from the first endpoint that answers.
+/// The cluster's time of day, from the first endpoint that responds and knows it.
 pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
     let request = ClientRequest::new(1, Admin::Status);
     let timeout = cluster.member_timeout();
@@ -101,7 +104,7 @@ impl StartInfo {
         Manager::of(&self.startup_options)
     }
 
-    /// The command `systemctl` with its options, and the member's unit.
+    /// If the member runs under systemd: the command `systemctl` with its options, and the member's unit.
     pub fn service(&self) -> Option<(&str, &str)> {
         self.startup_options.start.split_once(" restart ").filter(|_| self.manager() == Manager::Systemd)
     }
@@ -127,50 +130,59 @@ impl StartInfo {
     }
 }
 
-/// Asks the endpoints of `cluster` for their reports, and through them the members that they have links to.
+/// Requests the reports of the endpoints of `cluster`, and has them relay the reports of the members that they are
+/// connected to.
 pub fn query_reachable(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     let endpoints = cluster.addresses()?;
-    let own = cluster.clone();
-    let mut race = Race::new(endpoints.clone(), move |endpoint| PolledMember::send_request(endpoint.to_owned(), &own));
+    let thread_cluster = cluster.clone();
+    let mut race =
+        Race::new(endpoints.clone(), move |endpoint| PolledMember::send_request(endpoint.to_owned(), &thread_cluster));
     race.finish_within(Nanos::FOREVER);
     let mut members = Vec::new();
-    let mut asked = BTreeSet::new();
+    let mut queried = BTreeSet::new();
     while let Some((endpoint, member)) = race.next() {
         if let (Ok(Report { status, client_addresses, .. }), None) = (&member.response, &member.through) {
-            asked.insert((status.cluster, status.node));
-            for &node in status.reachable.iter().filter(|node| asked.insert((status.cluster, **node))) {
+            queried.insert((status.cluster, status.node));
+            for &node in status.reachable.iter().filter(|node| queried.insert((status.cluster, **node))) {
                 let address = client_addresses.get(&node).unwrap_or(&endpoint).clone();
                 let cluster = cluster.clone();
-                race.add(endpoint.clone(), move |through| PolledMember::ask_through(through, node, address, &cluster));
+                race.add(endpoint.clone(), move |through| {
+                    PolledMember::query_through(through, node, address, &cluster)
+                });
             }
         }
         members.extend(Some(member).filter(|member| member.response.is_ok() || member.through.is_none()));
-        let answered: BTreeSet<_> = members.iter().filter_map(PolledMember::identity).collect();
+        let responded: BTreeSet<_> = members.iter().filter_map(PolledMember::identity).collect();
         let is_complete =
-            |status: &Status| status.members.iter().all(|node| answered.contains(&(status.cluster, *node)));
-        if !answered.is_empty() && statuses(&members).all(is_complete) {
+            |status: &Status| status.members.iter().all(|node| responded.contains(&(status.cluster, *node)));
+        if !responded.is_empty() && statuses(&members).all(is_complete) {
             race.finish_within(STRAGGLER_TIMEOUT);
         }
     }
-    let (mut members, mut relayed): (Vec<_>, Vec<_>) = members.into_iter().partition(|it| it.through.is_none());
+    let (mut members, mut relayed): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.through.is_none());
     members.sort_by_key(|member| endpoints.iter().position(|endpoint| *endpoint == member.endpoint));
-    // A relayed report must not hide that the member turns this client away.
-    let is_turned_away = |member: &PolledMember| member.has_permanent_error() || member.access_error().is_some();
-    relayed.retain(|copy| {
-        !members.iter().any(|it| it.identity() == copy.identity() || it.endpoint == copy.endpoint && is_turned_away(it))
+    // A relayed report is dropped if the member has responded directly. It is also dropped if the member rejects this
+    // client, because the report would hide that error.
+    let rejects_client = |member: &PolledMember| member.has_permanent_error() || member.access_error().is_some();
+    relayed.retain(|relayed_member| {
+        !members.iter().any(|member| {
+            member.identity() == relayed_member.identity()
+                || member.endpoint == relayed_member.endpoint && rejects_client(member)
+        })
     });
     members.append(&mut relayed);
     Ok(members)
 }
 
-/// Asks all members for their reports: first as [`query_reachable`] does, then the missing ones at their own addresses.
+/// Requests the reports of all members: first as [`query_reachable`] does, and then from the missing members at their
+/// own addresses.
 pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     let mut members = query_reachable(cluster)?;
     let clusters: BTreeSet<ClusterId> = statuses(&members).filter_map(|status| status.cluster).collect();
-    for mut member in ask_each(unasked_addresses(&members), cluster) {
-        // On this machine, the address may lead to a cluster that the user has not asked about.
-        let found = member.status().and_then(|status| status.cluster);
-        if let Some(other) = found.filter(|found| !clusters.is_empty() && !clusters.contains(found)) {
+    for mut member in query_each(unqueried_addresses(&members), cluster) {
+        // From this machine, the address may lead to a different cluster than the one that the user has named.
+        let cluster_id = member.status().and_then(|status| status.cluster);
+        if let Some(other) = cluster_id.filter(|cluster_id| !clusters.is_empty() && !clusters.contains(cluster_id)) {
             member.response = Err(MemberError::OtherCluster(other).into());
             member.node = None;
             member.is_connected = false;
@@ -182,7 +194,7 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
         member.node = known_addresses.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
     }
-    // If a member answered at one address, its other, unresponsive addresses are dropped.
+    // If a member responded at one address, its other, unresponsive addresses are dropped.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
     members.retain(|member| member.response.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
     // After a membership change, the configuration file might still list the addresses of removed members. So addresses
@@ -206,18 +218,19 @@ pub fn query_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
     Ok(members)
 }
 
-/// Converts the result of a survey, in which one member has asked all others for their reports. The web console uses
-/// this. No member counts as local, because the user's browser may be on any machine. A member is left out if it is
-/// running but has no link to the surveying member, because the surveying member already reports the missing link.
+/// Converts the result of a cluster-wide query, in which one member has requested the reports of all others. The web
+/// console uses this. No member counts as local, because the user's browser may be on any machine. A member is left out
+/// if it is running but has no link to the querying member, because the querying member already reports the missing
+/// link.
 pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
     let own_report = &overview.own;
     let latency = overview.duration;
     let midpoint_ns = own_report.host.unix_ns.saturating_sub(latency.0 / 2);
     let is_reachable_by_others =
         |node| overview.members.values().flatten().any(|other| other.report.status.reachable.contains(&node));
-    let member = |(&node, answer): (&NodeId, &Result<OverviewReply, Silence>)| {
-        let answer = match answer {
-            Ok(answer) => Ok(answer.report.clone()),
+    let member = |(&node, result): (&NodeId, &Result<OverviewReply, Silence>)| {
+        let response = match result {
+            Ok(reply) => Ok(reply.report.clone()),
             Err(Silence::Timeout) => Err(MemberError::TimedOut.into()),
             Err(Silence::NoLink) if !is_reachable_by_others(node) => Err(NoReport::NoLink(own_report.status.node)),
             Err(_) => return None,
@@ -228,8 +241,8 @@ pub fn from_overview(overview: &Overview) -> Vec<PolledMember> {
             endpoint: own_report.client_addresses.get(&node).cloned().unwrap_or_default(),
             node: Some(node),
             through: None,
-            clock_offset_ns: answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
-            response: answer,
+            clock_offset_ns: response.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64),
+            response,
             latency,
             is_connected: own_report.status.reachable.contains(&node),
             start: startup_options.map(|startup_options| StartInfo {
@@ -253,7 +266,8 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
     Some(StartInfo::of(startup_options, &member.endpoint))
 }
 
-/// Members forget the starts of others when they restart. But those of a package or a chart all start alike.
+/// Infers how a member was started if no report says so. That happens because a member forgets the startup options of
+/// its peers when it restarts. The inference works for the package and the Helm chart, whose members all start alike.
 fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     member.node?;
     let reports = members.iter().filter_map(|other| other.response.as_ref().ok());
@@ -277,10 +291,10 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.response.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Further addresses to try for the members that have not answered. They come from the reports of the other members.
-/// A report has addresses from two sources: the reporting member's configuration, and the address that each peer
+/// Further addresses to try for the members that have not responded. They come from the reports of the other members. A
+/// report has addresses from two sources: the reporting member's configuration, and the address that each peer
 /// announced when it connected.
-fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
+fn unqueried_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let member_startup_options = reports
@@ -292,8 +306,8 @@ fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     missing.map(|(_, address)| address.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Asks all endpoints at the same time, each from its own thread.
-fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
+/// Queries all endpoints concurrently, each from its own thread.
+fn query_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = endpoints
             .into_iter()
@@ -306,31 +320,33 @@ fn ask_each(endpoints: Vec<String>, cluster: &Cluster) -> Vec<PolledMember> {
 impl PolledMember {
     /// Requests the report of the member at `endpoint`.
     pub fn send_request(endpoint: String, cluster: &Cluster) -> Self {
-        Self::ask_with(Admin::Report.into(), endpoint, cluster)
+        Self::query_with(Admin::Report.into(), endpoint, cluster)
     }
 
-    fn ask_through(through: &str, node: NodeId, endpoint: String, cluster: &Cluster) -> Self {
-        let relayed = Self::ask_with(Admin::Report.at(node), through.to_owned(), cluster);
+    /// Requests the report of `node`, whose own address is `endpoint`, by way of the member at `through`.
+    fn query_through(through: &str, node: NodeId, endpoint: String, cluster: &Cluster) -> Self {
+        let relayed = Self::query_with(Admin::Report.at(node), through.to_owned(), cluster);
         Self { endpoint, through: Some(through.to_owned()), ..relayed }
     }
 
-    fn ask_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
+    fn query_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
         let mut clock = Clock::default();
         let started: Time = clock.now();
         let started_ns: u64 = unix_ns();
         let timeout = cluster.member_timeout();
-        let answer = send_request(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
-        let is_connected = !matches!(answer, Err(RequestError::NotDelivered(_)));
-        let answer = match answer {
+        let result = send_request(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
+        let is_connected = !matches!(result, Err(RequestError::NotDelivered(_)));
+        let response = match result {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
             Ok(other) => Err(MemberError::from_response(other).into()),
             Err(error) => Err(MemberError::from(error).into()),
         };
         let latency = clock.now().since(started);
         let midpoint_ns = started_ns + latency.0 / 2;
-        let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
-        let node = answer.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, through: None, node, response: answer, latency, clock_offset_ns, is_connected, start: None }
+        let clock_offset_ns =
+            response.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
+        let node = response.as_ref().ok().map(|report| report.status.node);
+        Self { endpoint, through: None, node, response, latency, clock_offset_ns, is_connected, start: None }
     }
 
     /// The error of the request to this member.
@@ -343,7 +359,7 @@ impl PolledMember {
         matches!(self.error(), Some(MemberError::Refused(Rejection::NoData)))
     }
 
-    /// Whether its data directory is known to be empty or missing.
+    /// Whether the member's data directory is known to be empty or missing.
     pub fn lacks_data(&self) -> bool {
         self.waits_without_data() || self.response.is_err() && self.start.as_ref().is_some_and(|start| start.is_blank)
     }
@@ -356,7 +372,7 @@ impl PolledMember {
         self.start.as_ref().map(StartInfo::manager)
     }
 
-    /// Whether the endpoint answers, but is not a client port.
+    /// Whether the endpoint responds, but is not a client port.
     pub fn has_wrong_port(&self) -> bool {
         matches!(self.error(), Some(MemberError::WrongPort(_)))
     }
@@ -373,11 +389,11 @@ impl PolledMember {
         Some(format!("{}: {error}; {}", self.endpoint, access_hint(error)?))
     }
 
-    /// Asks this member for a fresh report.
+    /// Requests a fresh report from this member.
     pub fn request_again(&self, cluster: &Cluster) -> Self {
-        // The request names the member, because a balancer leads to another one each time.
+        // The request names the member, because a load balancer may route each connection to a different one.
         let request = self.node.map_or(Admin::Report.into(), |node| Admin::Report.at(node));
-        Self::ask_with(request, self.route().to_owned(), cluster)
+        Self::query_with(request, self.route().to_owned(), cluster)
     }
 
     /// The address at which the report was obtained.
@@ -389,7 +405,8 @@ impl PolledMember {
         self.status().map(|status| (status.cluster, status.node))
     }
 
-    /// Where and as whom to run a command for this member, to be appended to advice. Empty if this shell will do.
+    /// Where and as whom to run a command for this member, to be appended to a hint. Empty if the command can be run in
+    /// the current shell.
     pub fn machine_suffix(&self) -> String {
         let Some(start) = &self.start else { return String::new() };
         let StartupOptions { machine, start: command, .. } = &start.startup_options;
@@ -416,12 +433,13 @@ fn without_errno(error: &MemberError) -> String {
     text.split_once(" (os error ").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }
 
-/// The statuses of all members that answered.
+/// The statuses of all members that responded.
 pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
     members.iter().filter_map(PolledMember::status)
 }
 
-/// Whether the members are programs with a type of their own, for which the commands of the store's server do nothing.
+/// Whether the members are applications that embed the engine with their own service. Commands of the store's server,
+/// such as `ios serve`, do not apply to them.
 pub fn is_embedded(members: &[PolledMember]) -> bool {
     members.iter().any(|member| member.response.as_ref().is_ok_and(|report| report.program.is_some()))
 }
@@ -444,16 +462,17 @@ pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
 }
 
-/// The role and the zone of a member, even a silent one, according to the leader or else the newest report.
+/// The role and the zone of a member, even of one that does not respond, according to the leader or else the newest
+/// report.
 pub fn placement(members: &[PolledMember], node: NodeId) -> Option<Placement> {
     let reports = members.iter().filter_map(|member| member.response.as_ref().ok());
     let newest = reports.max_by_key(|report| (report.status.view.epoch(), report.status.commit_index));
-    let of_leader = leader(members).and_then(|leader| leader.response.as_ref().ok());
-    of_leader.or(newest)?.placement(node)
+    let leader_report = leader(members).and_then(|leader| leader.response.as_ref().ok());
+    leader_report.or(newest)?.placement(node)
 }
 
 pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {
-    placement(members, node).is_some_and(|place| place.role == iosdb_core::ConfiguredRole::Reader)
+    placement(members, node).is_some_and(|placement| placement.role == iosdb_core::ConfiguredRole::Reader)
 }
 
 /// Member names separated by commas, for use in a sentence or an option.

@@ -8,7 +8,7 @@ pub const BACKUP_VARIABLES: &str = "/etc/ios/backup.env";
 pub const DATA: &str = "/var/lib/ios";
 pub const STOP: &str = "systemctl stop ios";
 pub const RESTART: &str = "systemctl restart ios";
-/// The first start on a machine. Without `enable`, the member would stay down after a reboot.
+/// The command for the first start on a machine. Without `enable`, the member would stay down after a reboot.
 pub const ENABLE: &str = "systemctl enable --now ios";
 
 /// Whether `config` is the configuration file of an installed package.
@@ -26,5 +26,6 @@ pub fn is_service(config: Option<&Path>, data: &Path) -> bool {
 }
 
 fn is_same(path: &Path, known: &str) -> bool {
-    path == Path::new(known) || path.canonicalize().is_ok_and(|it| Path::new(known).canonicalize().ok() == Some(it))
+    path == Path::new(known)
+        || path.canonicalize().is_ok_and(|canonical| Path::new(known).canonicalize().ok() == Some(canonical))
 }

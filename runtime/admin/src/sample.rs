@@ -93,7 +93,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     }
 }
 
-/// A member that does not answer.
+/// A member that does not respond.
 pub fn silent(id: u8) -> PolledMember {
     PolledMember {
         endpoint: endpoint(id),

@@ -16,6 +16,7 @@ use iosdb_engine_client::{
 };
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
+/// The result of one security check.
 pub enum Verdict {
     Pass,
     /// A pass, with a fact that the operator should know.
@@ -27,8 +28,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    pub fn fail_if(has_failed: bool, why: String) -> Self {
-        if has_failed { Self::Fail(why) } else { Self::Pass }
+    pub fn fail_if(has_failed: bool, reason: String) -> Self {
+        if has_failed { Self::Fail(reason) } else { Self::Pass }
     }
 
     pub fn is_pass(&self) -> bool {
@@ -44,13 +45,13 @@ impl Verdict {
         }
     }
 
-    /// The result in a word, and its explanation.
-    pub fn words(&self) -> (&'static str, &str) {
+    /// The label of the result (`ok`, `error` or `unknown`), and its explanation.
+    pub fn label_and_explanation(&self) -> (&'static str, &str) {
         match self {
             Self::Pass => ("ok", ""),
             Self::PassWithNote(note) => ("ok", note),
-            Self::Fail(why) => ("error", why),
-            Self::Unknown(why) => ("unknown", why),
+            Self::Fail(reason) => ("error", reason),
+            Self::Unknown(reason) => ("unknown", reason),
         }
     }
 }
@@ -58,7 +59,7 @@ impl Verdict {
 /// The id of a CIS control (a numbered rule of the benchmark), its requirement, and the result.
 pub type Check = (&'static str, &'static str, Verdict);
 
-/// `anonymous_tls` trusts the members, but has no client certificate.
+/// Runs all checks on all `members`. `anonymous_tls` trusts the members' CA, but has no client certificate.
 pub fn check_members(
     members: &[MemberConfig],
     file: Option<&ClusterFile>,
@@ -66,7 +67,7 @@ pub fn check_members(
     anonymous_tls: Option<&Tls>,
     timeout: Nanos,
 ) -> Vec<(NodeId, Check)> {
-    let mut all = Vec::new();
+    let mut all_checks = Vec::new();
     for member in members {
         let polled = polled.iter().find(|polled| polled.node == Some(member.id));
         let files = match (polled.and_then(local_data), polled.and_then(PolledMember::access_error)) {
@@ -74,55 +75,59 @@ pub fn check_members(
                 Some(file) => file_checks(file, member.id, data),
                 None => vec![("-", "the member's files are private", Verdict::Unknown("add --config FILE".to_owned()))],
             },
-            (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
+            (None, Some(reason)) => vec![("-", "the member says where its files are", Verdict::Unknown(reason))],
             (None, None) => Vec::new(),
         };
         let report = polled.and_then(|polled| polled.response.as_ref().ok());
         let listeners = report.map(|report| &report.host.listeners[..]);
         let mut ports = port_checks(member, listeners, anonymous_tls, timeout);
         if polled
-            .and_then(|it| it.response.as_ref().ok()?.host.certificate.as_ref())
-            .is_some_and(|it| it.has_anonymous_peers)
+            .and_then(|polled| polled.response.as_ref().ok()?.host.certificate.as_ref())
+            .is_some_and(|certificate| certificate.has_anonymous_peers)
         {
             ports[2].2 = Verdict::Fail("a member needs no certificate; set --peer-trusted-ca-file".to_owned());
         }
         let checks = ports.into_iter().chain([login_check(polled)]).chain(files);
         let checks = checks.chain(polled.into_iter().flat_map(identity_checks));
         let checks = checks.chain(polled.and_then(authority_check)).chain(listeners.and_then(monitoring_check));
-        all.extend(checks.map(|check| (member.id, check)));
+        all_checks.extend(checks.map(|check| (member.id, check)));
     }
-    all
+    all_checks
 }
 
 fn authority_check(member: &PolledMember) -> Option<Check> {
     let is_shared = member.response.as_ref().ok()?.host.certificate.as_ref()?.shares_authority?;
-    let why = "clients have the same authority, so a client's certificate for the host of a member or reservation \
+    let reason = "clients have the same authority, so a client's certificate for the host of a member or reservation \
         passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
-    Some(("2.7", "members have their own CA", Verdict::fail_if(is_shared, why.to_owned())))
+    Some(("2.7", "members have their own CA", Verdict::fail_if(is_shared, reason.to_owned())))
 }
 
-/// A probe cannot tell TLS that identifies nobody from any other. Only failures are listed.
+/// Checks the member's report for TLS that verifies no identity, because a probe cannot distinguish that from proper
+/// TLS. Only failures are listed.
 fn identity_checks(member: &PolledMember) -> impl Iterator<Item = Check> {
     let certificate = member.response.as_ref().ok().and_then(|report| report.host.certificate.as_ref());
     let (is_generated, is_anonymous) =
-        certificate.map_or((false, false), |it| (it.is_generated, it.has_anonymous_peers));
+        certificate.map_or((false, false), |certificate| (certificate.is_generated, certificate.has_anonymous_peers));
     let controls = [
         (is_generated, "2.3", "clients can verify the member", "replace --auto-tls with --cert-file and --key-file"),
         (is_anonymous, "2.6", "members verify each other", "set --peer-cert-file and --peer-trusted-ca-file"),
     ];
-    controls.into_iter().filter(|it| it.0).map(|(_, id, name, remedy)| (id, name, Verdict::Fail(remedy.to_owned())))
+    controls
+        .into_iter()
+        .filter(|control| control.0)
+        .map(|(_, id, name, remedy)| (id, name, Verdict::Fail(remedy.to_owned())))
 }
 
 fn login_check(member: Option<&PolledMember>) -> Check {
-    let why = "every program on its machine is root; restart it without --root-on-loopback";
+    let reason = "every program on its machine is root; restart it without --root-on-loopback";
     let verdict = match member.and_then(|member| member.response.as_ref().ok()) {
-        Some(report) => Verdict::fail_if(report.host.root_on_loopback, why.to_owned()),
+        Some(report) => Verdict::fail_if(report.host.root_on_loopback, reason.to_owned()),
         None => Verdict::Unknown("the member gives no report; see `ios doctor`".to_owned()),
     };
     ("-", "local programs need a login", verdict)
 }
 
-/// The data directory of a member, if it runs on this machine and has a file that names its keys.
+/// The data directory of a member, if it runs on this machine and has a configuration file that names its key files.
 fn local_data(member: &PolledMember) -> Option<&Path> {
     member
         .start
@@ -191,7 +196,7 @@ fn monitoring_check(listeners: &[ListenerReport]) -> Option<Check> {
 }
 
 fn addresses_of<'a>(listeners: impl Iterator<Item = &'a ListenerReport>) -> String {
-    // The text comes from another machine, and must not control the terminal.
+    // The addresses come from another machine, so they are escaped to keep control characters away from the terminal.
     Vec::from_iter(listeners.map(|listener| listener.address.escape_debug().to_string())).join(", ")
 }
 
@@ -202,7 +207,7 @@ fn probe(address: &str, tls: Option<&Tls>, timeout: Nanos, problem_and_remedy: &
     let error = send_request(target, &ClientRequest::new(0, Body::Members), timeout).err();
     match error.map(MemberError::from) {
         Some(MemberError::TlsRequired | MemberError::Tls(TlsError::CertificateRequired)) => Verdict::Pass,
-        // A wrong-port error shows that a peer port has read the request, so it counts as an answer.
+        // A wrong-port error shows that a peer port has read the request, so it counts as a response.
         None | Some(MemberError::WrongPort(_)) => Verdict::Fail(format!("{address} answers {problem_and_remedy}")),
         Some(error) => Verdict::Unknown(format!("{address}: {error}")),
     }
@@ -213,11 +218,13 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
         fs::metadata(path).map_or_else(|error| Verdict::Unknown(format!("{}: {error}", path.display())), check)
     };
     let check_private = |path: &Path| {
-        with_metadata(path, &|it| {
+        with_metadata(path, &|metadata| {
             // Kubernetes gives the files of a Secret to root, and a pod reads them through the group of its volumes.
-            let is_lent = it.uid() == 0 && fs::metadata(data).is_ok_and(|own| own.uid() != 0 && own.gid() == it.gid());
-            let forbidden = if is_lent { 0o037 } else { 0o077 };
-            Verdict::fail_if(it.mode() & forbidden != 0, format!("chmod go-rwx {}", path.display()))
+            let is_shared_by_group = metadata.uid() == 0
+                && fs::metadata(data)
+                    .is_ok_and(|data_metadata| data_metadata.uid() != 0 && data_metadata.gid() == metadata.gid());
+            let forbidden = if is_shared_by_group { 0o037 } else { 0o077 };
+            Verdict::fail_if(metadata.mode() & forbidden != 0, format!("chmod go-rwx {}", path.display()))
         })
     };
     let owned_by_root = || format!("{} belongs to root; give it to a user of its own with `chown -R`", data.display());
@@ -226,7 +233,7 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
         (
             "1.1.12",
             "root does not own the data directory",
-            with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, owned_by_root())),
+            with_metadata(data, &|metadata| Verdict::fail_if(metadata.uid() == 0, owned_by_root())),
         ),
     ];
     let clients = file.tls.for_clients(id);
@@ -244,8 +251,8 @@ mod tests {
     fn a_member_that_does_not_report_its_listeners_does_not_pass() {
         for listeners in [None, Some(&[][..])] {
             let verdict = || check_listeners(listeners, ListenerKind::Clients, "TLS", |listener| listener.requires_tls);
-            assert_eq!(Verdict::Pass.and(verdict()).words().0, "unknown");
-            assert_eq!(Verdict::Fail(String::new()).and(verdict()).words().0, "error");
+            assert_eq!(Verdict::Pass.and(verdict()).label_and_explanation().0, "unknown");
+            assert_eq!(Verdict::Fail(String::new()).and(verdict()).label_and_explanation().0, "error");
         }
     }
 }

@@ -27,16 +27,16 @@ pub struct ServeCommand<'a> {
 impl ServeCommand<'_> {
     /// The command line with absolute paths. None if a path or a setting has unprintable characters.
     pub fn text(&self) -> Option<String> {
-        let mut words = Vec::new();
+        let mut arguments = Vec::new();
         for (name, value) in iosdb_config::persistent_variables() {
-            words.push(format!("{name}={}", quoted(&value)));
+            arguments.push(format!("{name}={}", quoted(&value)));
         }
-        words.push(quoted(&program()));
-        words.push(format!("serve --id {}", self.id.0));
+        arguments.push(quoted(&program()));
+        arguments.push(format!("serve --id {}", self.id.0));
         if let Some(config) = self.config {
-            words.push(format!("--config {}", quoted(&absolute_text(config)?)));
+            arguments.push(format!("--config {}", quoted(&absolute_text(config)?)));
         }
-        words.push(format!("--data {}", quoted(&absolute_text(self.data)?)));
+        arguments.push(format!("--data {}", quoted(&absolute_text(self.data)?)));
         let Listen { peer, client, http, etcd, metrics } = self.listen;
         let flags = [
             ("--listen-peer", peer),
@@ -46,11 +46,11 @@ impl ServeCommand<'_> {
             ("--metrics", metrics),
         ];
         for (flag, address) in flags {
-            words.extend(address.as_ref().map(|address| format!("{flag} {}", quoted(address))));
+            arguments.extend(address.as_ref().map(|address| format!("{flag} {}", quoted(address))));
         }
         // `--log info` is left out, because it is the default.
-        words.extend(self.log.filter(|log| *log != "info").map(|log| format!("--log {}", quoted(log))));
-        Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
+        arguments.extend(self.log.filter(|log| *log != "info").map(|log| format!("--log {}", quoted(log))));
+        Some(arguments.join(" ")).filter(|command| !command.contains(char::is_control))
     }
 
     /// The command that restarts this member. If the member runs as a systemd service, the command uses `systemctl`, so
@@ -75,15 +75,16 @@ impl ServeCommand<'_> {
     }
 }
 
-/// Like [`ServeCommand::describe`], for a member with the flags of etcd. They may have relative paths. The client
-/// address is left out, because such a member tells the cluster of a new one by itself.
+/// Like [`ServeCommand::describe`], for a member that was started with etcd's flags. The flags may contain relative
+/// paths, so the command sets the working directory. The client address is left out, because such a member announces a
+/// changed address to the cluster by itself.
 pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<StartupOptions> {
     let settings = iosdb_config::persistent_variables();
     let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
-    let words = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy())));
-    // The command is offered as a safe way to start the member again, so it must not ask for a takeover.
-    let words: Vec<_> = words.filter(|word| !forces_new_cluster(word)).collect();
-    let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), words.join(" "));
+    let arguments = variables.chain(env::args_os().map(|argument| quoted(&argument.to_string_lossy())));
+    // The command is offered as a safe way to start the member again, so it must not trigger a takeover.
+    let arguments: Vec<_> = arguments.filter(|argument| !forces_new_cluster(argument)).collect();
+    let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), arguments.join(" "));
     describe(command, StartupOptions::ETCD_FLAGS.to_owned(), data, String::new())
 }
 
@@ -118,7 +119,7 @@ pub enum Manager {
     Shell,
     Systemd,
     StatefulSet,
-    /// The member does not know the name of its container, nor the engine, so there are no commands.
+    /// The member knows neither the name of its container nor the container engine, so there are no commands.
     Container,
 }
 
@@ -151,9 +152,11 @@ pub fn systemctl(action: &str) -> Option<String> {
 /// is itself a service. So a service counts only if this member is the service's main process, or if the unit's name
 /// contains the word `ios`.
 fn service(cgroups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
-    let (parent_path, unit) =
-        cgroups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
-    let is_named_ios = unit.split(['-', '_', '@', '.']).any(|word| word == "ios");
+    let (parent_path, unit) = cgroups
+        .lines()
+        .filter_map(|line| line.rsplit_once('/'))
+        .find(|path_and_unit| path_and_unit.1.ends_with(".service"))?;
+    let is_named_ios = unit.split(['-', '_', '@', '.']).any(|part| part == "ios");
     let systemctl = if parent_path.contains("/user@") { "systemctl --user" } else { "systemctl" };
     ((is_main_process || is_named_ios) && quoted(unit) == unit).then_some((systemctl, unit))
 }

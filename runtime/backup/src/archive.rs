@@ -21,7 +21,7 @@ use iosdb_store::{
 };
 use std::{collections::BTreeSet, io::Read, path::Path};
 
-/// No valid segment is this large. The limit bounds the memory that reading a damaged segment takes.
+/// No valid segment is this large. The limit bounds the memory that reading a corrupted segment takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// The maximum size of the history that a replay keeps. Older changes are dropped. Without a limit, one hour of
 /// changes to a busy prefix might not fit into memory.
@@ -34,7 +34,7 @@ pub struct Archive {
     pub location: Location,
     /// One catalog for each cluster that `ios backup --follow` has archived here, oldest first.
     pub(crate) timelines: Vec<Catalog>,
-    /// The only cluster whose files are used.
+    /// If set, only the files of this cluster are used.
     chosen: Option<ClusterId>,
     /// The plain backups in the directory, oldest first. A plain backup is one that is not part of an archive.
     pub(crate) backups: Vec<Dated>,
@@ -63,8 +63,8 @@ impl Archive {
             let no_timeline = chosen.map(|chosen| Mistake::NoTimeline(location.to_string(), chosen));
             return Err(no_timeline.unwrap_or(Mistake::EmptyDirectory(location.to_string())).into());
         }
-        let draft = ConfigurationSpec { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationSpec::default() };
-        let configuration = Configuration::new(draft).expect("the defaults are valid");
+        let spec = ConfigurationSpec { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationSpec::default() };
+        let configuration = Configuration::new(spec).expect("the defaults are valid");
         Ok(Self { location, timelines, chosen, backups, configuration, decryption, notify })
     }
 
@@ -76,7 +76,7 @@ impl Archive {
         read_segment(file, input::open(file, &self.decryption)?)
     }
 
-    /// The archived clusters, oldest first. Fails unless each may have replaced the one before it.
+    /// The archived clusters, oldest first. Fails unless each of them could have been restored from the one before it.
     pub fn timelines(&self) -> Result<&[Catalog], BackupError> {
         match self.timelines.windows(2).find(|pair| !continues(&pair[0], &pair[1])) {
             Some(pair) => Err(self.location.defective(Defect::TwoClusters(pair[0].cluster, pair[1].cluster))),
@@ -84,13 +84,13 @@ impl Archive {
         }
     }
 
-    /// The clusters in the names of the files, except for `cluster`.
+    /// The ids of all clusters that appear in the file names, except for `cluster`.
     pub fn other_clusters(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
         let archived = self.timelines.iter().map(|timeline| timeline.cluster);
-        archived.chain(self.backups.iter().filter_map(|file| file.cluster)).filter(|it| *it != cluster).collect()
+        archived.chain(self.backups.iter().filter_map(|file| file.cluster)).filter(|other| *other != cluster).collect()
     }
 
-    /// The state at the moment `at`, or the newest state if `at` is `None`.
+    /// The state at the revision or time `at`, or the newest state if `at` is `None`.
     pub fn state_at(&self, at: Option<Until>) -> Result<Backup, BackupError> {
         let backup = self.load(at)?;
         if let Some(chosen) = self.chosen.filter(|chosen| *chosen != backup.head.cluster) {
@@ -120,11 +120,11 @@ impl Archive {
         }
         let next = timelines.iter().skip_while(|timeline| timeline.cluster != catalog.cluster).nth(1);
         let dir = self.location.to_string();
-        let uncovered = |why| match (why, next.and_then(|next| next.bases.first())) {
+        let uncovered = |reason| match (reason, next.and_then(|next| next.bases.first())) {
             (Uncovered::EndsAt(start), Some(&end)) => {
                 BackupError::BetweenTimelines { dir, at, gap: Period { start, end } }
             }
-            _ => BackupError::Uncovered { dir, at, why },
+            _ => BackupError::Uncovered { dir, at, reason },
         };
         let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
         let backup = self.replay(&catalog.plan(until).map_err(uncovered)?, None)?;
@@ -134,15 +134,17 @@ impl Archive {
         Ok(backup)
     }
 
+    /// Whether the directory has files of a cluster from which the cluster of `backup` was restored.
     fn has_ancestor_of(&self, backup: &Backup) -> bool {
         let others = self.other_clusters(backup.head.cluster);
         backup.state.service().ancestors().any(|ancestor| others.contains(&ancestor))
     }
 
-    /// Turns a time of day into the steady time of `timeline`. Fails if the time is doubtful.
+    /// Converts a time of day into the steady time of `timeline`. Fails if a wrong clock makes the result doubtful: see
+    /// [`Catalog::resolve`].
     pub fn resolve(&self, timeline: &Catalog, at: Until) -> Result<Until, BackupError> {
-        let uncovered = |why| BackupError::Uncovered { dir: self.location.to_string(), at: Some(at), why };
-        timeline.resolve(at, future()).map_err(uncovered)
+        let uncovered = |reason| BackupError::Uncovered { dir: self.location.to_string(), at: Some(at), reason };
+        timeline.resolve(at, future_threshold()).map_err(uncovered)
     }
 
     /// The last plain backup, if it is the newest state in the directory. A later date in the backup's name does not prove
@@ -158,11 +160,11 @@ impl Archive {
             })
         };
         let last = self.backups.iter().rfind(is_newer);
-        let Some(Dated { name, date, cluster: named, .. }) = last else { return Ok(None) };
+        let Some(Dated { name, date, cluster: named_cluster, .. }) = last else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
         let cluster = backup.head.cluster;
         let revision = backup.head.revision;
-        if named.is_some_and(|named| named != cluster) {
+        if named_cluster.is_some_and(|named_cluster| named_cluster != cluster) {
             return Err(backup.file.defective(Defect::Misnamed));
         }
         if let Some(timeline) = timeline.filter(|timeline| timeline.cluster == cluster) {
@@ -174,10 +176,11 @@ impl Archive {
             && (timeline.is_some() || !self.has_ancestor_of(&backup))
         {
             return Err(self.location.defective(Defect::TwoClusters(*other, cluster)));
-        } else if *date > date_of(&backup.head.time).min(date_at(future())) {
+        } else if *date > date_of(&backup.head.time).min(date_at(future_threshold())) {
             return Err(backup.file.defective(Defect::Misdated));
         }
-        if let Some(ahead) = self.backups.iter().rfind(|it| it.cluster == Some(cluster) && it.revision > Some(revision))
+        if let Some(ahead) =
+            self.backups.iter().rfind(|file| file.cluster == Some(cluster) && file.revision > Some(revision))
         {
             return Err(self.location.join(&ahead.name).defective(Defect::AheadOfLast));
         }
@@ -217,6 +220,6 @@ pub(crate) fn read_segment(file: &Location, input: impl Read) -> Result<Vec<u8>,
 }
 
 /// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.
-pub fn future() -> UnixTime {
+pub fn future_threshold() -> UnixTime {
     UnixTime::from_nanos(unix_ns()) + CLOCK_TOLERANCE
 }

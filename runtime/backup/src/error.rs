@@ -1,4 +1,4 @@
-//! Why a backup cannot be taken or read. Files and directories are named as a person would write them.
+//! The errors of taking or reading a backup. They name files and directories as the user would write them.
 
 use iosdb_admin::backup::NoBackup;
 use iosdb_client::{MemberError, MemberErrors, Rejection, StoreError, Unreachable, WhyNotDone};
@@ -26,8 +26,8 @@ pub enum BackupError {
     Defective { name: String, defect: Defect },
     #[error("{name} {error}")]
     Database { name: String, error: DatabaseError },
-    #[error("{dir} lacks {}: {why}. {}", state(*at), coverage_hint(dir, why))]
-    Uncovered { dir: String, at: Option<Until>, why: Uncovered },
+    #[error("{dir} lacks {}: {reason}. {}", state(*at), coverage_hint(dir, reason))]
+    Uncovered { dir: String, at: Option<Until>, reason: Uncovered },
     #[error(
         "{dir} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
          two revisions",
@@ -59,7 +59,7 @@ pub enum BackupError {
     ThreadExited,
 }
 
-/// A mistake of the caller, which no retry corrects.
+/// An error in the caller's arguments or configuration. A retry cannot fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum Mistake {
     #[error(transparent)]
@@ -71,8 +71,8 @@ pub enum Mistake {
 
     #[error("{0} is neither a local path nor s3://BUCKET/PATH")]
     UnknownScheme(String),
-    #[error("s3://{path}: {why}")]
-    S3 { path: String, why: S3Mistake },
+    #[error("s3://{path}: {reason}")]
+    S3 { path: String, reason: S3Mistake },
     #[error("standard input is a terminal. Specify a backup file, or pipe one in")]
     TerminalInput,
     #[error("{0} is a terminal, and a backup is binary. Specify a file, or redirect the output")]
@@ -214,8 +214,8 @@ impl From<ConfigError> for BackupError {
 }
 
 impl From<NoBackup> for BackupError {
-    fn from(why: NoBackup) -> Self {
-        match why {
+    fn from(reason: NoBackup) -> Self {
+        match reason {
             NoBackup::Config(error) => error.into(),
             NoBackup::Denied(error) => Self::Denied(error),
             NoBackup::NoSource(revision) => Self::NoSource(revision),
@@ -236,8 +236,8 @@ fn state(at: Option<Until>) -> String {
     }
 }
 
-fn coverage_hint(dir: &str, why: &Uncovered) -> String {
-    match why {
+fn coverage_hint(dir: &str, reason: &Uncovered) -> String {
+    match reason {
         Uncovered::Gap(Period { start, .. }) => format!("The last state before the gap is --at {}", start.revision),
         _ => format!("`ios backup inspect {dir}` shows what it covers"),
     }

@@ -15,14 +15,15 @@ use std::{
     path::Path,
 };
 
-/// The cluster in the head of a state from etcd, whose files name none.
+/// The cluster id in the header of a state that was read from etcd, whose files contain no such id.
 pub const CLUSTER: ClusterId = ClusterId(0);
 /// The path of the database in the directory `member` of a data directory.
 pub const DATABASE: &str = "snap/db";
-/// A snapshot that is piped, compressed or encrypted is read into memory, because its pages are in no order.
+/// The size limit of a snapshot that is piped, compressed or encrypted. Such a snapshot is read into memory, because
+/// its pages have to be accessed in random order.
 const STREAM_BYTES_MAX: u64 = 8 << 30;
 
-/// `content` is the decoded content of `file`. Returns the state, and the size of the content.
+/// Reads the state from `content`, the decoded content of `file`. Returns the state, and the size of the content.
 pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -> Result<(State, u64), BackupError> {
     if let Location::Local(path) = file
         && path.is_file()
@@ -46,11 +47,11 @@ pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -
     Ok((load(file, Cursor::new(buffer), None, empty)?, bytes))
 }
 
-/// Fails if etcd has the database open, and keeps it from opening it.
+/// Takes a shared lock on the database. This fails if etcd has it open, and keeps etcd from opening it afterwards.
 pub fn lock(file: &Location, database: File) -> Result<File, BackupError> {
     match database.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(file.defective(Defect::EtcdRuns)),
-        // etcd cannot run on a file system without locks.
+        // If the file system does not support locks, etcd cannot be running on it.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(database),
     }
 }
@@ -73,11 +74,11 @@ fn load(
     database.state(empty).map_err(invalid(file))
 }
 
-/// If `etcdutl snapshot restore` has made the directory `member`, and no cluster has run on it since, returns the names
-/// and peer URLs that it was given.
+/// If `etcdutl snapshot restore` has created the directory `member`, and no cluster has run on it since, returns the
+/// member names and peer URLs that the restore was given.
 pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String)>> {
     let Wal { last_index, last_term, initial_cluster, .. } = read_wal(wal).ok()?;
-    // Only a restore takes a snapshot before the first election. Any other one may have come from a leader.
+    // Only a restore takes a snapshot before the first election. Any other snapshot may have come from a leader.
     let mut snapshots = Location::Local(member.join("snap")).list().ok()?;
     snapshots.retain(|name| name.ends_with(".snap"));
     (last_term == 1 && snapshots == [format!("{last_term:016x}-{last_index:016x}.snap")]).then_some(initial_cluster)

@@ -27,7 +27,7 @@ use std::io::{BufRead, BufReader, Read};
 const CHUNK_BYTES: usize = 1 << 18;
 
 /// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
-/// `member` as its origin, and `time` as its date. The default is now.
+/// `member` as its origin, and `time` as its date. Without `time`, the current time is used.
 pub fn write(
     target: &Target,
     (cluster, member): (ClusterId, NodeId),
@@ -35,7 +35,7 @@ pub fn write(
     state: &mut Machine<Store>,
     history: &ConfigurationHistory,
 ) -> Result<Head, BackupError> {
-    // The clocks of the old cluster may have been ahead.
+    // The date is capped at the current time, because the clocks of the old cluster may have been ahead.
     let time_ns = time.map_or(u64::MAX, |time| time.0.saturating_mul(1_000_000)).min(unix_ns());
     let head = Head::new(cluster, member, time_ns, state.revision(), state.applied());
     let (mut encoder, head_bytes) = Encoder::begin(&head);
@@ -83,7 +83,7 @@ impl Contents {
     }
 }
 
-/// Checks the checksum of the decompressed content of a backup, and returns its head.
+/// Verifies the checksum of the decompressed content of a backup, and returns its header.
 pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, BackupError> {
     let mut input = BufReader::new(input);
     let mut line = Vec::new();

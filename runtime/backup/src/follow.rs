@@ -1,6 +1,6 @@
-//! `ios backup --follow` drives a [`ArchiveWriter`], the client that keeps an archive up to date. An archive consists of
-//! bases (full backups) and segments (files of later changes). Each kind of the follower's tasks has its own thread, so
-//! a slow task does not delay tasks of other kinds.
+//! `ios backup --follow` drives an [`ArchiveWriter`], the client that keeps an archive up to date. An archive consists
+//! of bases (full backups) and segments (files of later changes). Each kind of task that the archive writer issues has
+//! its own thread, so a slow task does not delay tasks of other kinds.
 
 use crate::{
     durable::remove_unlocked_parts,
@@ -53,6 +53,7 @@ fn thread_of(task: &Task) -> usize {
     }
 }
 
+/// How often changes are written to the archive, and how long they are kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Schedule {
     /// The interval at which new changes are stored.
@@ -61,18 +62,19 @@ pub struct Schedule {
     pub keep_for: Option<Nanos>,
 }
 
+/// Performs the tasks of the archive writer. Each thread has its own clone.
 #[derive(Clone)]
 struct Worker {
     job: Job,
     schedule: Schedule,
     dir: Location,
     cluster: ClusterId,
-    /// Whether another cluster has answered. Requests to the old one then fail as expected, and need no warning.
+    /// Whether another cluster has responded. Requests to the old one then fail as expected, and need no warning.
     is_replaced: Arc<AtomicBool>,
 }
 
 /// Keeps the archive in `dir` up to date until a value arrives in `signals`, and returns that value. A task that has
-/// begun by then goes on in the background.
+/// already begun continues in the background.
 pub fn follow<S: Copy>(job: &Job, dir: Location, schedule: Schedule, signals: &Receiver<S>) -> Result<S, BackupError> {
     loop {
         if let Some(signal) = follow_cluster(job, dir.clone(), schedule, signals)? {
@@ -81,7 +83,7 @@ pub fn follow<S: Copy>(job: &Job, dir: Location, schedule: Schedule, signals: &R
     }
 }
 
-/// Writes one timeline. Returns `None` once another cluster answers at the same addresses.
+/// Writes the timeline of one cluster. Returns `None` once another cluster responds at the same addresses.
 fn follow_cluster<S: Copy>(
     job: &Job,
     dir: Location,
@@ -98,17 +100,19 @@ fn follow_cluster<S: Copy>(
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
     let options = options(job, schedule);
     let mut clock = Clock::default();
-    let mut follower = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
+    let mut archive_writer = ArchiveWriter::new(options, catalog, clock.now(), UnixTime::from_nanos(unix_ns()));
     let mut shutdown = None;
     loop {
         if let Ok(signal) = signals.try_recv() {
-            follower.drain();
-            // After the first signal, the follower has until the timeout to store the last changes. A second signal
-            // ends it at once.
+            archive_writer.drain();
+            // After the first signal, the archive writer has until the timeout to store the last changes. A second
+            // signal stops it at once.
             shutdown = Some((signal, clock.now() + if shutdown.is_none() { job.cluster.timeout } else { Nanos::ZERO }));
         }
-        if let Some((signal, _)) = shutdown.filter(|(_, deadline)| follower.is_drained() || clock.now() >= *deadline) {
-            if !follower.is_drained() {
+        if let Some((signal, _)) =
+            shutdown.filter(|(_, deadline)| archive_writer.is_drained() || clock.now() >= *deadline)
+        {
+            if !archive_writer.is_drained() {
                 (job.notify)(Notice::NotDrained);
             }
             return Ok(Some(signal));
@@ -116,15 +120,15 @@ fn follow_cluster<S: Copy>(
         if threads.iter().any(|(_, thread)| thread.is_finished()) {
             return Err(BackupError::ThreadExited);
         }
-        for task in follower.poll(clock.now()) {
-            // The send fails only if the thread has ended, which the next iteration of the outer loop detects.
+        for task in archive_writer.poll(clock.now()) {
+            // The send fails only if the thread has exited, which the next iteration of the outer loop detects.
             let _ = threads[thread_of(&task)].0.send(task);
         }
         let Ok((task, result)) = finished.recv_timeout(options.read_every.into()) else { continue };
-        if matches!(result, Err(BackupError::OtherCluster)) && follower.is_flushed() && shutdown.is_none() {
+        if matches!(result, Err(BackupError::OtherCluster)) && archive_writer.is_flushed() && shutdown.is_none() {
             return Ok(None);
         }
-        if let Err(error) = follower.finish(clock.now(), &task, result.ok()) {
+        if let Err(error) = archive_writer.finish(clock.now(), &task, result.ok()) {
             if let FollowError::Diverged(_) = error {
                 return Err(Mistake::Diverged { dir: worker.dir.to_string(), error }.into());
             }
@@ -161,17 +165,18 @@ fn prepare(job: &Job, dir: &Location) -> Result<Catalog, BackupError> {
     let cluster = job.cluster_id()?;
     dir.make_directory()?;
     let timelines = timelines(&dir.list()?);
-    let own = timelines.iter().find(|timeline| timeline.cluster == cluster);
+    let own_timeline = timelines.iter().find(|timeline| timeline.cluster == cluster);
     if let Some(last) = timelines.last()
-        && own.is_none()
+        && own_timeline.is_none()
         && !has_ancestor(job, &timelines)?
     {
         let dir = dir.to_string();
         let archived = last.cluster;
         return Err(Mistake::ForeignArchive { dir, archived, actual: cluster }.into());
     }
-    // An unreadable base must not keep the follower from taking a new one.
-    let last_base = timelines.iter().rev().find_map(|it| Some(Object::Base(*it.bases.last()?).name(it.cluster)));
+    // An unreadable base is ignored, because it must not keep the archive writer from taking a new one.
+    let last_base =
+        timelines.iter().rev().find_map(|timeline| Some(Object::Base(*timeline.bases.last()?).name(timeline.cluster)));
     if job.recipients.is_empty() && last_base.is_some_and(|base| dir.join(&base).open().is_ok_and(is_encrypted)) {
         return Err(Mistake::EncryptedArchive(dir.to_string()).into());
     }
@@ -181,13 +186,14 @@ fn prepare(job: &Job, dir: &Location) -> Result<Catalog, BackupError> {
     if timelines.iter().any(|timeline| timeline.cluster != cluster) {
         (job.notify)(Notice::ForeignFilesKept { dir, cluster });
     }
-    Ok(own.cloned().unwrap_or(Catalog::new(cluster, [])))
+    Ok(own_timeline.cloned().unwrap_or(Catalog::new(cluster, [])))
 }
 
+/// Whether the running cluster descends from the cluster of one of `timelines`.
 fn has_ancestor(job: &Job, timelines: &[Catalog]) -> Result<bool, BackupError> {
     for timeline in timelines.iter().rev() {
-        let answer = job.request_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
-        let outcomes = answer.outcomes().map_err(|error| RequestError { error, connections: Default::default() })?;
+        let reply = job.request_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
+        let outcomes = reply.outcomes().map_err(|error| RequestError { error, connections: Default::default() })?;
         if outcomes == [OperationReply::Number(1)] {
             return Ok(true);
         }
@@ -196,8 +202,8 @@ fn has_ancestor(job: &Job, timelines: &[Catalog]) -> Result<bool, BackupError> {
 }
 
 impl Worker {
-    /// Starts the thread for one kind of task. The channels stay short, because the follower issues no further task of
-    /// a kind until the previous one has finished.
+    /// Starts the thread for one kind of task. The channels stay short, because the archive writer issues no further
+    /// task of a kind until the previous one has finished.
     #[expect(clippy::disallowed_methods, reason = "tasks block")]
     fn start(
         self,
@@ -250,9 +256,9 @@ impl Worker {
                 let revision = copy.head.revision;
                 (self.job.notify)(Notice::NewBase { dir, revision, bytes: copy.bytes });
                 done.base = copy.point;
-                // The segments before this base are never read back again.
+                // The segments before this base are never read back again, so their checksums can be dropped.
                 self.job.checksums.lock().retain(|name, _| {
-                    !matches!(Object::parse(name), Some((_, Object::Segment(it))) if Some(it.end) < copy.point)
+                    !matches!(Object::parse(name), Some((_, Object::Segment(segment))) if Some(segment.end) < copy.point)
                 });
                 if self.schedule.keep_for.is_some() {
                     done.listed = self.list();
@@ -265,7 +271,7 @@ impl Worker {
     }
 
     /// Lists this cluster's objects in the directory. A failure only causes a warning: if it made the task `TakeBase`
-    /// fail, the follower would repeat that task and store another base.
+    /// fail, the archive writer would repeat that task and store another base.
     fn list(&self) -> Vec<Object> {
         let names = self.dir.list().unwrap_or_else(|error| {
             (self.job.notify)(Notice::NotListed { error });
@@ -280,11 +286,11 @@ impl Worker {
     /// Its requests fail instead, so the id is also checked after a failure.
     fn send_request(&self, connection: &mut Option<Store>, request: BackupRequest) -> Result<Bytes, BackupError> {
         if let Some(connection) = connection {
-            let answer = send_request(connection, Operation::Backup(request));
-            if answer.is_err() && self.job.cluster_id().is_ok_and(|cluster| cluster != self.cluster) {
+            let result = send_request(connection, Operation::Backup(request));
+            if result.is_err() && self.job.cluster_id().is_ok_and(|cluster| cluster != self.cluster) {
                 return Err(BackupError::OtherCluster);
             }
-            return Ok(answer?.reply);
+            return Ok(result?.reply);
         }
         let new_connection = self.job.connect()?;
         let reply = send_request(&new_connection, Operation::Backup(request))?.reply;

@@ -28,12 +28,12 @@ pub fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
     Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
 }
 
-/// Which files can be read.
+/// The keys for reading encrypted files, and whether unencrypted files are accepted as well.
 #[derive(Default)]
 pub struct Decryption {
     pub identities: Option<Identities>,
-    /// Anybody who may write to a directory can add a file that is not encrypted. So a reader who has keys refuses such a
-    /// file, unless this is set.
+    /// Anybody who may write to a directory can add a file that is not encrypted. So if keys are given, such a file is
+    /// rejected unless this is set.
     pub allow_unencrypted: bool,
 }
 

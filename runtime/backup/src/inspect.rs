@@ -1,4 +1,4 @@
-//! Reads every byte of a directory of backups or an archive, and finds what is damaged.
+//! Reads every byte of a directory of backups or an archive, and finds the corrupted files.
 
 use crate::{
     Archive,
@@ -13,10 +13,11 @@ use iosdb_store::{
 };
 use std::collections::BTreeSet;
 
+/// The result of [`Archive::inspect`].
 pub struct Inspection {
-    /// The undamaged backups that are not part of the archive, oldest first.
+    /// The intact backups that are not part of the archive, oldest first.
     pub backups: Vec<PlainBackup>,
-    /// For each archived cluster, oldest first: all its objects, and the undamaged ones.
+    /// For each archived cluster, oldest first: all its objects, and the intact ones.
     pub timelines: Vec<(Catalog, Catalog)>,
     pub corruption: Vec<BackupError>,
 }
@@ -28,7 +29,7 @@ pub struct PlainBackup {
 }
 
 impl Archive {
-    /// Checks all files of the directory. Damage is part of the result, and no error.
+    /// Checks all files of the directory. Corruption is reported in the result, and does not make the call fail.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
         let mut corruption = Corruption::default();
         let mut backups = Vec::new();
@@ -44,7 +45,7 @@ impl Archive {
         if timelines.last().is_some_and(|(_, intact)| intact.covered().is_empty()) {
             corruption.0.push(self.location.defective(Defect::NoBase));
         }
-        // A restore also refuses intact files that do not belong together.
+        // A restore also rejects intact files that do not belong together, so that is checked as well.
         if corruption.0.is_empty() {
             let is_readable = self.timelines.last().is_some_and(|last| last.plan(None).is_ok());
             corruption.check(match self.timelines.len() > 1 && is_readable {
@@ -56,13 +57,13 @@ impl Archive {
     }
 }
 
-/// The errors about damaged files.
+/// Collects the errors about corrupted files.
 #[derive(Default)]
 struct Corruption(Vec<BackupError>);
 
 impl Corruption {
-    /// If `result` reports a damaged file, records it and returns `None`. Passes on every other error, such as
-    /// a wrong key or a broken connection.
+    /// If `result` reports a corrupted file, records it and returns `None`. Passes on every other error, such as a
+    /// wrong key or a broken connection.
     fn check<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
         match result {
             Err(error @ (BackupError::Defective { .. } | BackupError::Database { .. })) => {
@@ -89,8 +90,8 @@ fn verify(archive: &Archive, cluster: ClusterId, object: Object) -> Result<(), B
     }
 }
 
-/// Returns a catalog of the archive's undamaged objects, that is, its bases and segments. `ios backup --follow` may
-/// delete an old object before this function reads it. That is not an error; the object is left out.
+/// Returns a catalog of the archive's intact objects, that is, its bases and segments. `ios backup --follow` may delete
+/// an old object before this function reads it. That is not an error; the object is left out.
 fn intact_objects(archive: &Archive, catalog: &Catalog, corruption: &mut Corruption) -> Result<Catalog, BackupError> {
     let bases = catalog.bases.iter().copied();
     let segments = catalog.segments.iter().copied();

@@ -47,24 +47,24 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct Job {
     pub cluster: Cluster,
     pub client: ClientOptions,
-    /// Without any, files are not encrypted.
+    /// The public keys to encrypt for. If there are none, files are not encrypted.
     pub recipients: Vec<Recipient>,
     /// Copies the state of one member without a quorum. The latest writes may be missing.
     pub stale: bool,
-    /// The interval at which the caller takes backups, or a follower takes bases. Each gets a file of its own.
+    /// The interval at which the caller takes backups, or `--follow` takes bases. Each gets a file of its own.
     pub every: Option<Nanos>,
-    /// How many backups of a series remain.
+    /// How many backups of a series are kept. Older ones are deleted.
     pub keep: Option<u32>,
-    /// The age of the last backup at which the cluster warns; zero for never. The default depends on `every`.
+    /// The age of the last backup at which the cluster warns, or zero for no warning. The default depends on `every`.
     pub warn_after: Option<Nanos>,
     pub notify: Notify,
-    /// Empty at first.
+    /// The checksums of the files that this job has written, for verifying them later. Start with the default.
     pub checksums: Checksums,
 }
 
 /// A complete and durable backup.
-pub struct Taken {
-    /// In a series, this includes the date.
+pub struct CompletedBackup {
+    /// The path of the backup. In a series, it includes the date.
     pub path: PathBuf,
     pub target: Target,
     pub head: Head,
@@ -74,10 +74,10 @@ pub struct Taken {
 
 impl Job {
     /// Takes one backup into a file, a directory or a stream.
-    pub fn take(&self, path: &Path) -> Result<Taken, BackupError> {
+    pub fn take(&self, path: &Path) -> Result<CompletedBackup, BackupError> {
         keys::check(&self.recipients)?;
         let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
-        // A wrong name is reported even if the cluster is down.
+        // The target is checked first, so that a wrong file name is reported even if the cluster is down.
         let single_file = series.is_none().then(|| Target::of(path));
         let single_file = single_file.transpose()?;
         let cluster = self.cluster_id()?;
@@ -86,7 +86,9 @@ impl Job {
             None => Destination::Series(series.as_deref().unwrap_or(path)),
         };
         let Copied { head, bytes, .. } = copy_from_any_source(self, cluster, destination)?;
-        let path = series.as_ref().map_or(path.to_owned(), |it| dated_path(it, &head.time, cluster, head.revision));
+        let path = series
+            .as_ref()
+            .map_or(path.to_owned(), |series_path| dated_path(series_path, &head.time, cluster, head.revision));
         let target = single_file.map_or_else(|| Location::of(&path).map(Target::new_file), Ok)?;
         if let Some(file) = target.location() {
             self.read_back(&file)?;
@@ -97,7 +99,7 @@ impl Job {
         if !self.stale {
             report(self);
         }
-        Ok(Taken { path, target, head, bytes })
+        Ok(CompletedBackup { path, target, head, bytes })
     }
 
     pub(crate) fn cluster_id(&self) -> Result<ClusterId, BackupError> {
@@ -113,9 +115,9 @@ impl Job {
     /// Sends one operation in a session of its own.
     pub(crate) fn request_once(&self, operation: Operation<'_>) -> Result<EncodedReply, BackupError> {
         let store = self.connect()?;
-        let answer = send_request(&store, operation);
+        let result = send_request(&store, operation);
         store.with_timeout(CLOSE_TIMEOUT).close();
-        Ok(answer?)
+        Ok(result?)
     }
 }
 
@@ -159,7 +161,7 @@ fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'a> {
     Plain(&'a Target),
-    /// A new file of the series with this path. The name comes from the backup's head.
+    /// A new file of the series with this path. Its name is derived from the backup's header.
     Series(&'a Path),
     /// A new base (a full backup) in the archive in this directory. The name of a base contains its [`Point`], so the name
     /// is known only after the copy has begun.
@@ -202,7 +204,7 @@ pub(crate) fn copy_from_any_source(
 fn current_revision(job: &Job) -> Result<Revision, BackupError> {
     match job.request_once(Transaction::default().operation()) {
         Err(BackupError::Request(error)) if !error.is_denial() => Err(BackupError::NoRevision(error)),
-        answer => Ok(answer?.revision),
+        result => Ok(result?.revision),
     }
 }
 

@@ -35,7 +35,7 @@ fn encryptor(recipients: &[Recipient]) -> Result<Encryptor, EncryptError> {
     Encryptor::with_recipients(recipients.iter().map(|recipient| &*recipient.0 as &dyn age::Recipient))
 }
 
-/// Fails for a mix of key types that `age` refuses.
+/// Fails for a mix of key types that `age` rejects.
 pub fn check(recipients: &[Recipient]) -> Result<(), Mistake> {
     let result = if recipients.is_empty() { Ok(()) } else { encryptor(recipients).map(drop) };
     result.map_err(|error| Mistake::Recipients(io::Error::other(error)))

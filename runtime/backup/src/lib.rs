@@ -1,8 +1,8 @@
 //! Backups of a cluster. A [`Job`] takes them, or [follows](follow()) the cluster into an archive. An [`Archive`] reads
 //! and checks both. S3 and encryption need the feature `extras`.
 //!
-//! Calls block, and print nothing: what a person should know arrives as a [`Notice`]. The advice in errors names the
-//! options of `ios`.
+//! Calls block, and print nothing: progress and warnings for the user arrive as a [`Notice`]. The hints in errors refer
+//! to the options of `ios`.
 
 mod archive;
 mod error;
@@ -24,13 +24,13 @@ pub mod temporary;
 mod timeline;
 mod verify;
 
-pub use archive::{Archive, future};
+pub use archive::{Archive, future_threshold};
 pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
 pub use follow::{Schedule, follow};
 pub use input::{Decryption, is_backup};
 pub use inspect::{Inspection, PlainBackup};
 pub use iosdb_admin::durable;
-pub use job::{Job, SERIES_RETRY_DELAY, Taken};
+pub use job::{CompletedBackup, Job, SERIES_RETRY_DELAY};
 pub use keys::{Identities, Recipient};
 pub use location::Location;
 pub use notice::{Notice, Notify};

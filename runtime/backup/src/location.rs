@@ -65,7 +65,7 @@ impl Location {
         self.to_string().rsplit('/').next().unwrap_or_default().to_owned()
     }
 
-    /// The name in errors about the content.
+    /// The name to use in errors about the file's content.
     pub(crate) fn input_name(&self) -> String {
         if self.is_standard_stream() { "standard input".to_owned() } else { self.to_string() }
     }
@@ -112,7 +112,7 @@ impl Location {
             }
             _ if self.is_standard_stream() => Box::new(io::stdin()),
             Self::Local(path) => {
-                // A copy in the page cache would hide damage on the disk.
+                // The file is dropped from the page cache, because a cached copy would hide corruption on the disk.
                 Box::new(open_file(path, OFlags::RDONLY).inspect(drop_from_cache).map_err(self.error("read"))?)
             }
             Self::S3(path) => Box::new(path.open().map_err(self.error("read"))?),
@@ -131,8 +131,8 @@ impl Location {
     }
 }
 
-/// Opens a file by the rules of [`GuardedPath`]. For a file that a member restores from, such as `member/snap/db`, they
-/// cover the whole way from the data directory.
+/// Opens a file by the rules of [`GuardedPath`]. For a file that a member restores from, such as `member/snap/db`,
+/// these rules apply to every component of the path below the data directory.
 pub(crate) fn open_file(path: &Path, flags: OFlags) -> io::Result<File> {
     let is_source = |path: &&Path| path.ends_with("member");
     let data = path.ancestors().take(3).find(is_source).and_then(Path::parent);

@@ -1,4 +1,4 @@
-//! Progress, and problems that do not end the work.
+//! Progress reports and warnings, which do not abort a backup.
 
 use crate::{BackupError, Location};
 use iosdb_core::{ClusterId, Revision};

@@ -13,19 +13,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The base name of the backups that are written to a directory. [`dated_path`] adds the date of each backup to this name.
+/// The base name of the backups that are written to a directory. [`dated_path`] adds the date of each backup to this
+/// name.
 pub const DIRECTORY_SERIES: &str = "ios.backup";
 /// The length of the date in a file name, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
-/// The name of a backup in a series: `path` with the date, the cluster and the revision before its extension. The
-/// name has them, because the writer cannot look into an encrypted file.
+/// The name of a backup in a series: `path` with the date, the cluster and the revision before its extension. They are
+/// part of the name because pruning needs them, and the writer cannot decrypt an encrypted file.
 pub fn dated_path(path: &Path, time: &str, cluster: ClusterId, revision: Revision) -> PathBuf {
     let (stem, suffix) = name_parts(path);
     path.with_file_name(format!("{stem}-{}-{cluster}-{revision}{suffix}", date_of(time)))
 }
 
-/// `time` is formatted like `2026-12-22T13:40:06Z`, as in the head of a backup.
+/// The date for a file name. `time` is formatted like `2026-12-22T13:40:06Z`, as in the header of a backup.
 pub fn date_of(time: &str) -> String {
     time.replace(['-', ':'], "")
 }
@@ -46,7 +47,7 @@ fn name_parts(path: &Path) -> (String, String) {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dated {
     pub date: String,
-    /// `None` if a person has chosen the name, and has left out the cluster.
+    /// `None` if the file was named by hand, without the cluster.
     pub cluster: Option<ClusterId>,
     pub revision: Option<Revision>,
     pub name: String,
@@ -93,8 +94,8 @@ impl Dated {
 /// verified `new_backup`. Files with a later date are neither counted nor deleted: a wrong clock must not make the new
 /// backup look like the oldest.
 ///
-/// The same holds where the revision falls from one backup to the next, as after a rollback of the volumes. The first
-/// has changes that no later backup has, and the second shows that to later runs.
+/// If the revision falls from one backup to the next, as after a rollback of the volumes, neither of the two is counted
+/// or deleted. The first has changes that no later backup has, and the second lets later runs detect the fall again.
 pub fn delete_oldest(
     path: &Path,
     (new_backup, cluster): (&Path, ClusterId),
@@ -108,22 +109,24 @@ pub fn delete_oldest(
     if !foreign.is_empty() {
         notify(Notice::ForeignFilesKept { dir: &dir, cluster });
     }
-    let new = files.iter().position(|file| Some(file.name.as_ref()) == new_backup.file_name());
-    let new = new.ok_or_else(|| io_error("list", new_backup)(ErrorKind::NotFound.into()))?;
-    if let Some(later) = files.drain(new + 1..).next_back() {
+    let new_position = files.iter().position(|file| Some(file.name.as_ref()) == new_backup.file_name());
+    let new_position = new_position.ok_or_else(|| io_error("list", new_backup)(ErrorKind::NotFound.into()))?;
+    if let Some(later) = files.drain(new_position + 1..).next_back() {
         notify(Notice::LaterBackupKept { name: &later.name });
     }
-    let falls: Vec<_> = files.windows(2).filter(|pair| pair[0].is_ahead_of(&pair[1])).collect();
-    falls.iter().for_each(|pair| notify(Notice::NewerBackupKept { name: &pair[0].name }));
-    let is_protected = |file: &Dated| file.is_ahead_of(&files[new]) || falls.iter().any(|pair| pair.contains(file));
-    let mut files: Vec<_> = files[..new].iter().filter(|file| !is_protected(file)).collect();
-    let mut kept = 1;
-    while kept < keep
+    let rollbacks: Vec<_> = files.windows(2).filter(|pair| pair[0].is_ahead_of(&pair[1])).collect();
+    rollbacks.iter().for_each(|pair| notify(Notice::NewerBackupKept { name: &pair[0].name }));
+    let is_protected =
+        |file: &Dated| file.is_ahead_of(&files[new_position]) || rollbacks.iter().any(|pair| pair.contains(file));
+    let mut files: Vec<_> = files[..new_position].iter().filter(|file| !is_protected(file)).collect();
+    let mut kept_count = 1;
+    while kept_count < keep
         && let Some(file) = files.pop()
     {
         match verify(&dir.join(&file.name)) {
-            Ok(verdict) => kept += usize::from(verdict != Verdict::Lost),
-            // A failed run is repeated soon, and its new files would displace the whole series.
+            Ok(verdict) => kept_count += usize::from(verdict != Verdict::Lost),
+            // The error does not fail the run, because a failed run is retried soon, and the new files of the retries
+            // would push out the whole series.
             Err(error) => notify(Notice::Lost { error }),
         }
     }

@@ -55,14 +55,15 @@ impl Target {
         if path.as_os_str() == "-" || existing.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { invalid(Mistake::TerminalOutput) } else { Ok(Self::Stdout) };
         }
-        let place = checked_place(path)?;
+        let guarded_path = checked_path(path)?;
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match existing {
             existing if is_directory_name || existing.as_ref().is_some_and(Metadata::is_dir) => {
                 invalid(Mistake::Directory)
             }
             Some(existing)
-                if !place.is_guarded() && (existing.file_type().is_fifo() || existing.file_type().is_char_device()) =>
+                if !guarded_path.is_guarded()
+                    && (existing.file_type().is_fifo() || existing.file_type().is_char_device()) =>
             {
                 Ok(Self::Stream(path.to_owned()))
             }
@@ -103,18 +104,21 @@ impl Target {
     }
 }
 
-fn checked_place(path: &Path) -> Result<GuardedPath, BackupError> {
-    GuardedPath::new(path).and_then(|place| place.check().map(|()| place)).map_err(io_error("write", path))
+fn checked_path(path: &Path) -> Result<GuardedPath, BackupError> {
+    GuardedPath::new(path)
+        .and_then(|guarded_path| guarded_path.check().map(|()| guarded_path))
+        .map_err(io_error("write", path))
 }
 
 /// The end of the chain of symbolic links that begins at `path`.
 fn follow_links(path: &Path) -> Result<PathBuf, BackupError> {
     let mut file = path.to_owned();
     for _ in 0..LINKS_MAX {
-        let place = checked_place(&file)?;
+        let guarded_path = checked_path(&file)?;
         match fs::read_link(&file) {
-            // A link that was planted after the check is replaced by the backup.
-            Ok(next) if !place.is_guarded() => file = directory_of(&file).join(next),
+            // A guarded path is never followed. If an attacker has created a link there since the check, the backup
+            // replaces that link.
+            Ok(next) if !guarded_path.is_guarded() => file = directory_of(&file).join(next),
             _ => return Ok(file),
         }
     }
@@ -134,7 +138,9 @@ fn stdout() -> io::Result<File> {
 
 /// Whether standard output goes to this file, as it does for `/dev/stdout`.
 fn is_stdout(file: &Metadata) -> bool {
-    stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+    stdout()
+        .and_then(|stdout| stdout.metadata())
+        .is_ok_and(|stdout_metadata| (stdout_metadata.dev(), stdout_metadata.ino()) == (file.dev(), file.ino()))
 }
 
 /// The CRC-32 of the files that this process has written, by file name.
@@ -263,7 +269,7 @@ impl FileWriter {
         self.written_bytes += bytes.len() as u64;
         if self.temporary_file.is_some() && before / SYNC_INTERVAL_BYTES < self.written_bytes / SYNC_INTERVAL_BYTES {
             self.file.sync_data()?;
-            // A large backup should not displace the files of a member.
+            // Keeps a large backup from evicting a member's files from the page cache.
             drop_from_cache(&self.file);
         }
         Ok(())

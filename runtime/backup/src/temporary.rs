@@ -1,4 +1,4 @@
-//! Temporary files and directories that are removed when they are dropped, and when a signal ends the process.
+//! Temporary files and directories that are removed when they are dropped, and when a signal terminates the process.
 
 use std::{
     fs,
@@ -18,9 +18,9 @@ impl TemporaryPath {
     /// waits until `make` has returned.
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
         let mut paths = paths();
-        let made = make(&path)?;
+        let created = make(&path)?;
         paths.push(path.clone());
-        Ok((Self(path), made))
+        Ok((Self(path), created))
     }
 
     pub fn path(&self) -> &Path {
@@ -49,8 +49,8 @@ fn remove(path: &Path) {
     }
 }
 
-/// Removes all temporary paths, for a process that is about to end without dropping them. No path can be created or
-/// dropped while the result lives.
+/// Removes all temporary paths, for a process that is about to exit without dropping them. No path can be created or
+/// dropped while the returned guard lives.
 #[must_use]
 pub fn remove_all() -> impl Sized {
     let paths = paths();

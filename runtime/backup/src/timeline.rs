@@ -1,7 +1,8 @@
-//! A restored cluster has a new id, and goes on in the same directory. The files of each cluster form a *timeline*.
+//! Groups the files of an archive by cluster. A restored cluster has a new id, but continues to archive into the same
+//! directory. The files of each cluster form a *timeline*.
 //!
-//! A restore records the old cluster among the *ancestors* of the state. A cluster belongs into a directory only if one of
-//! its ancestors is there.
+//! A restore records the old cluster among the *ancestors* of the state. A cluster may add its timeline to an existing
+//! archive only if one of its ancestors is archived there.
 
 use iosdb_store::archive::{Catalog, Object, Period};
 use std::collections::BTreeMap;
@@ -12,19 +13,20 @@ pub fn timelines(names: &[String]) -> Vec<Catalog> {
     for (cluster, object) in names.iter().filter_map(|name| Object::parse(name)) {
         clusters.entry(cluster).or_default().push(object);
     }
-    let mut timelines: Vec<_> = clusters.into_iter().map(|(cluster, it)| Catalog::new(cluster, it)).collect();
+    let mut timelines: Vec<_> = clusters.into_iter().map(|(cluster, objects)| Catalog::new(cluster, objects)).collect();
     timelines.sort_by_cached_key(|timeline| extent(timeline).start.time_of_day());
     timelines
 }
 
-/// From the end of the first object to the end of the last one, including any gaps.
+/// The period from the end of the first object to the end of the last one, including any gaps.
 pub fn extent(timeline: &Catalog) -> Period {
     let points = timeline.bases.iter().copied().chain(timeline.segments.iter().map(|segment| segment.end));
     let (start, end) = points.clone().min().zip(points.max()).expect("a timeline is not empty");
     Period { start, end }
 }
 
-/// Whether `later` may have replaced `earlier`. A cluster that ran beside the other one, as in a drill, has not.
+/// Whether `later` may have replaced `earlier`. This is false for a cluster that ran at the same time as the other one,
+/// as in a restore drill.
 pub fn continues(earlier: &Catalog, later: &Catalog) -> bool {
     let end = extent(earlier).end;
     let start = extent(later).start;

@@ -17,7 +17,7 @@ use iosdb_store::archive::{Object, Replay, Verdict};
 use std::io::{self, ErrorKind};
 
 impl Job {
-    /// Reads a file back, and warns if it is missing or damaged.
+    /// Reads a file back, and warns if it is missing or corrupted.
     pub(crate) fn verify(&self, file: &Location) -> Result<Verdict, BackupError> {
         self.read_back(file).or_else(|error| {
             let is_missing = matches!(&error, BackupError::Io { error, .. } if error.kind() == ErrorKind::NotFound);
@@ -29,7 +29,7 @@ impl Job {
         })
     }
 
-    /// Fails if the file is missing or damaged.
+    /// Reads a file back, and fails if it is missing or corrupted.
     pub(crate) fn read_back(&self, file: &Location) -> Result<Verdict, BackupError> {
         let (is_encrypted, input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
         let corrupted = file.defective(Defect::Corrupted);
@@ -51,7 +51,8 @@ impl Job {
                 }
             }
         }
-        // Where files are encrypted, anybody may have added one that is not.
+        // If this job encrypts its files, an unencrypted file may have been added by anybody, so it does not count as
+        // intact.
         Ok(if self.recipients.is_empty() { Verdict::Intact } else { Verdict::Unknown })
     }
 }

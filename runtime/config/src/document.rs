@@ -69,29 +69,30 @@ impl<'t> Document<'t> {
             self.error_at(error.span().map(|span| self.line_of(span.start)), error.message().trim().replace('\n', ", "))
         })?;
         let root = root.get_ref();
-        let mut draft = SettingsBuilder::default();
+        let mut builder = SettingsBuilder::default();
         self.check_keys(root, &sections(), |key| format!("unknown section or key \"{key}\""))?;
         self.check_variables()?;
         for section in sections() {
             match (section, root.get(section)) {
-                ("member", list) => list.map_or(Ok(()), |list| self.read_members(list, &mut draft))?,
-                (_, table) => self.read_table(section, table, &mut draft)?,
+                ("member", list) => list.map_or(Ok(()), |list| self.read_members(list, &mut builder))?,
+                (_, table) => self.read_table(section, table, &mut builder)?,
             }
         }
-        Ok(draft)
+        Ok(builder)
     }
 
-    fn read_members(&mut self, list: &Value<'_>, draft: &mut SettingsBuilder) -> Result<(), ConfigError> {
+    fn read_members(&mut self, list: &Value<'_>, builder: &mut SettingsBuilder) -> Result<(), ConfigError> {
         let tables = list.get_ref().as_array().filter(|items| items.iter().all(|item| item.get_ref().is_table()));
         let line = self.line_of(list.span().start);
         for table in
             tables.ok_or_else(|| self.error_at(Some(line), "member must be a list of tables: [[member]]"))?.iter()
         {
-            self.read_table("member", Some(table), draft)?;
-            let member = std::mem::take(&mut draft.member);
+            self.read_table("member", Some(table), builder)?;
+            let member = std::mem::take(&mut builder.member);
             let line = self.line_of(table.span().start);
-            check_member(&member, &draft.file.members).map_err(|error| self.error_at(Some(line), error.to_string()))?;
-            draft.file.members.push(member);
+            check_member(&member, &builder.file.members)
+                .map_err(|error| self.error_at(Some(line), error.to_string()))?;
+            builder.file.members.push(member);
         }
         Ok(())
     }
@@ -100,7 +101,7 @@ impl<'t> Document<'t> {
         &mut self,
         section: &str,
         table: Option<&Value<'_>>,
-        draft: &mut SettingsBuilder,
+        builder: &mut SettingsBuilder,
     ) -> Result<(), ConfigError> {
         let table_line = table.map(|table| self.line_of(table.span().start));
         let empty = DeTable::new();
@@ -117,21 +118,21 @@ impl<'t> Document<'t> {
         for setting @ &Setting { section, key, .. } in in_section(section) {
             let variable = self.variables.iter().find(|(name, _)| section != "member" && *name == setting.variable());
             let (origin, result) = match (variable, table.get(key)) {
-                (Some((name, text)), _) => (Origin::Variable(name.clone()), setting.set_text(draft, text)),
+                (Some((name, text)), _) => (Origin::Variable(name.clone()), setting.set_text(builder, text)),
                 (None, Some(value)) => {
-                    (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
+                    (Origin::Line(self.line_of(value.span().start)), setting.set(builder, value.get_ref()))
                 }
                 // Keys of `[[member]]` have no defaults, so a missing key is an error unless the key is optional.
-                // `setting.write` formats the draft's value as TOML. It returns `None` for an optional key that is not
-                // set, so `Some` means here that the key is required.
-                (None, None) if section == "member" && (setting.write)(draft).is_some() => {
-                    let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
+                // `setting.write` formats the builder's value as TOML. It returns `None` for an optional key that is
+                // not set, so `Some` means here that the key is required.
+                (None, None) if section == "member" && (setting.write)(builder).is_some() => {
+                    let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(builder));
                     return Err(self.error_at(table_line, message));
                 }
                 (None, None) => (Origin::Default, Ok(())),
             };
             result.map_err(|message| self.error_from(&origin, message))?;
-            let value = (setting.write)(draft);
+            let value = (setting.write)(builder);
             self.resolved_settings.extend(value.map(|value| ResolvedSetting {
                 section,
                 table_line,
@@ -154,7 +155,7 @@ impl<'t> Document<'t> {
             return Ok(());
         };
         let hint = match closest_name(key.get_ref(), known.iter().copied()) {
-            Some(near) => format!("did you mean \"{near}\"?"),
+            Some(closest) => format!("did you mean \"{closest}\"?"),
             None => format!("known here: {}", known.join(", ")),
         };
         Err(self.error_at(Some(self.line_of(key.span().start)), format!("{}; {hint}", message_for(key.get_ref()))))
@@ -175,7 +176,9 @@ impl<'t> Document<'t> {
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
         let explicit = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {
-            explicit.clone().find(|it| *wanted == it.key || wanted.split_once('.') == Some((it.section, it.key)))
+            explicit.clone().find(|setting| {
+                *wanted == setting.key || wanted.split_once('.') == Some((setting.section, setting.key))
+            })
         });
         self.error_from(found.map_or(&Origin::Default, |setting| &setting.origin), message)
     }
@@ -198,7 +201,7 @@ impl<'t> Document<'t> {
     }
 }
 
-/// Returns advice for a variable that looks like a setting but would be ignored. Such a variable has a known section
+/// Returns a hint for a variable that looks like a setting but would be ignored. Such a variable has a known section
 /// with an unknown key, or a known key with a missing or misspelled section, such as `IOS_MAX_BATCH`.
 fn variable_hint(name: &str) -> Option<String> {
     let settings = SETTINGS.iter().filter(|setting| setting.section != "member");
@@ -212,9 +215,9 @@ fn variable_hint(name: &str) -> Option<String> {
         Some(("member", _)) => None,
         Some((section, key)) if sections().contains(&section) => {
             let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
-            let near =
-                closest_name(key, keys.iter().copied()).and_then(|near| in_section(section).find(|it| it.key == near));
-            Some(near.map_or_else(|| format!("known in [{section}]: {}", keys.join(", ")), suggest))
+            let closest = closest_name(key, keys.iter().copied())
+                .and_then(|closest| in_section(section).find(|setting| setting.key == closest));
+            Some(closest.map_or_else(|| format!("known in [{section}]: {}", keys.join(", ")), suggest))
         }
         _ => {
             let is_meant = |setting: &&Setting| {

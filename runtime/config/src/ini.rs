@@ -101,8 +101,8 @@ fn find_key(key: &str, section: &SectionKeys) -> Result<&'static str, String> {
 }
 
 /// Suggests the nearest known name, or lists all of them.
-fn hint<'k>(word: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
-    match closest_name(word, known.clone()) {
+fn hint<'k>(name: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
+    match closest_name(name, known.clone()) {
         Some(closest) => format!("did you mean \"{closest}\"?"),
         None => format!("known here: {}", known.collect::<Vec<_>>().join(", ")),
     }

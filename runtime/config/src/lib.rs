@@ -3,7 +3,7 @@
 //! Environment variables override the file: `IOS_NODE_MAX_BATCH=64` means `max_batch = 64` in `[node]`. Keys of
 //! `[[member]]` cannot be overridden. Settings of `[cluster]` must still be the same for all members.
 //!
-//! A configuration file of the Go prototype is refused, and the error shows the command that converts it. See
+//! A configuration file of the Go prototype is rejected, and the error shows the command that converts it. See
 //! [`prototype`].
 
 mod document;
@@ -73,9 +73,11 @@ pub struct ClusterFile {
     pub replace_after: Nanos,
 }
 
-/// With less disk space, a few of the largest requests can exceed the reserve.
+/// The smallest disk budget. With less, a few requests of the maximum size could exceed the reserved space.
 pub const DISK_MIN: u64 = 64 << 20;
+/// The upper bound of the setting `max_request_bytes`.
 pub const REQUEST_BYTES_MAX: usize = 10 << 20;
+/// The upper bound of the setting `max_txn_ops`.
 pub const TXN_OPS_MAX: usize = 10_000;
 
 /// Whether a member that has lost its disk rejoins with an empty data directory automatically, or only on an operator's
@@ -89,10 +91,10 @@ pub enum Replace {
 /// The default of every setting. The list of members is empty.
 impl Default for ClusterFile {
     fn default() -> Self {
-        let draft = ConfigurationSpec { members: vec![NodeId(0)], ..ConfigurationSpec::default() };
+        let spec = ConfigurationSpec { members: vec![NodeId(0)], ..ConfigurationSpec::default() };
         Self {
             members: Vec::new(),
-            configuration: Configuration::new(draft).expect("the default is valid"),
+            configuration: Configuration::new(spec).expect("the default is valid"),
             options: Options::default(),
             persistence: Persistence::default(),
             limits: ClientLimits::default(),
@@ -146,9 +148,9 @@ impl ClusterFile {
         Self::parse_with("built-in", &single_member_file(), &variables())
     }
 
-    /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. The text is
-    /// meant for a new cluster, so two more parts are removed: the setting `replace`, because a member with
-    /// `replace = "auto"` refuses `--init`, and the table `[tls]`, because its certificates are for other hosts.
+    /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. The text is meant
+    /// for a new cluster, so two more parts are removed: the setting `replace`, because a member with
+    /// `replace = "auto"` rejects `--init`, and the table `[tls]`, because its certificates are for other hosts.
     #[cfg(feature = "rewrite")]
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let name = path.display().to_string();
@@ -179,20 +181,20 @@ impl ClusterFile {
             return Err(prototype::rejection(file, text));
         }
         let mut document = Document::new(file, text, variables);
-        let draft = document.read()?;
-        Ok((Self::validate(draft, &document)?, document.resolved_settings))
+        let builder = document.read()?;
+        Ok((Self::validate(builder, &document)?, document.resolved_settings))
     }
 
     /// Checks the rules that involve several settings, and the limits that `iosdb_core` puts on their values.
-    fn validate(draft: SettingsBuilder, document: &Document<'_>) -> Result<Self, ConfigError> {
-        let SettingsBuilder { mut file, mut cluster, .. } = draft;
+    fn validate(builder: SettingsBuilder, document: &Document<'_>) -> Result<Self, ConfigError> {
+        let SettingsBuilder { mut file, mut cluster, .. } = builder;
         if file.members.is_empty() {
             let example = "[[member]] with id, peer = \"host:port\" and client = \"host:port\"";
             return Err(document.error_about(&[], format!("no members are listed; each needs a table {example}")));
         }
         file.members.sort_by_key(|member| member.id);
         file.options.addresses = addresses(&file.members);
-        file.tls.check().map_err(|(key, why)| document.error_about(&[key], why))?;
+        file.tls.check().map_err(|(key, message)| document.error_about(&[key], message))?;
         cluster.members = file.members.iter().map(|member| member.id).collect();
         cluster.set_roles(file.members.iter().filter_map(|member| Some((member.id, member.role?))));
         file.configuration = Configuration::new(cluster).map_err(|error| {
@@ -209,7 +211,8 @@ impl ClusterFile {
         file.options.check().map_err(|error| document.error_about(&[error.name], error.to_string()))?;
         let fits_lease = file.options.check_for(&file.configuration);
         fits_lease.map_err(|error| document.error_about(&[error.name, "lease"], error.to_string()))?;
-        // The default budget is known only on the member's machine, so `ios serve` checks that one.
+        // The default budget is known only on the member's machine, so without an explicit `memory`, the check is left
+        // to `ios serve`.
         if file.memory.is_some() {
             file.reservations().map_err(|error| document.error_about(&["memory"], error.to_string()))?;
         }
@@ -236,16 +239,18 @@ impl ClusterFile {
         Ok(())
     }
 
-    /// The settings of the member `id`, which this file must list. It speaks only the native protocol.
-    pub fn server_config(&self, reserved: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
+    /// The server settings of the member `id`, which this file must list. They have no extension, so the member speaks
+    /// only the native protocol unless the caller adds one.
+    pub fn server_config(&self, reservations: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
         let mut peers = std::collections::BTreeMap::new();
         for member in &self.members {
             peers.insert(member.id, member.peer.clone());
         }
         let member = self.member(id).expect("checked by the caller");
         let client = member.http_listen_address().into_iter().chain([member.client_listen_address()]);
-        let metrics =
-            member.metrics_listen_address().map(|at| Port { scheme: iosdb_net::Scheme::Plaintext, ..Port::tcp(at) });
+        let metrics = member
+            .metrics_listen_address()
+            .map(|address| Port { scheme: iosdb_net::Scheme::Plaintext, ..Port::tcp(address) });
         let clients = ClientPorts {
             client: client.map(Port::tcp).collect(),
             etcd: Vec::from_iter(member.etcd_listen_address().map(Port::tcp)),
@@ -256,7 +261,7 @@ impl ClusterFile {
         ServerConfig {
             node: id,
             configuration: self.configuration.clone(),
-            options: reserved.options.clone(),
+            options: reservations.options.clone(),
             peers,
             listen_peers: member.listen.peer.iter().map(Port::tcp).collect(),
             detours: Default::default(),
@@ -264,7 +269,7 @@ impl ClusterFile {
             peer_tls: self.tls.for_peers(id),
             admit_hosts: self.admit_hosts.clone().unwrap_or_default(),
             clients,
-            limits: reserved.clients,
+            limits: reservations.clients,
             extension: None,
             data,
             persistence: self.persistence,
@@ -290,9 +295,10 @@ pub fn single_member_file() -> String {
 
 /// The environment variables whose names begin with `IOS_`.
 pub fn variables() -> Vec<(String, String)> {
-    let all = std::env::vars_os();
-    let ours = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
-    ours.filter(|(name, _)| name.starts_with("IOS_")).collect()
+    let environment = std::env::vars_os();
+    let variables =
+        environment.filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
+    variables.filter(|(name, _)| name.starts_with("IOS_")).collect()
 }
 
 /// The environment variables to include in a member's restart command. Variables for the settings in `[unsafe]` are

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct MemberConfig {
     pub id: NodeId,
     pub zone: Option<String>,
-    /// `None` for a voter by default.
+    /// `None` means the default role, voter.
     pub role: Option<ConfiguredRole>,
     pub peer: String,
     pub client: String,
@@ -34,8 +34,17 @@ pub struct Listen {
 
 impl Default for MemberConfig {
     fn default() -> Self {
-        let (peer, client, http, etcd, metrics, listen) = Default::default();
-        Self { id: NodeId(0), zone: None, role: None, peer, client, http, etcd, metrics, listen }
+        Self {
+            id: NodeId(0),
+            zone: None,
+            role: None,
+            peer: String::new(),
+            client: String::new(),
+            http: None,
+            etcd: None,
+            metrics: None,
+            listen: Listen::default(),
+        }
     }
 }
 
@@ -103,7 +112,8 @@ pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<()
     let MemberConfig { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
         check_address(address).map_err(InvalidMember::NotAnAddress)?;
-        if let Some(other) = others.iter().find(|other| other.addresses().any(|taken| taken == address)) {
+        if let Some(other) = others.iter().find(|other| other.addresses().any(|other_address| other_address == address))
+        {
             return Err(InvalidMember::SharedAddress { first: other.id, second: *id, address: address.clone() });
         }
     }
@@ -123,10 +133,10 @@ pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<()
 
 /// Checks the listen addresses of one member. Members on different machines may use the same listen address.
 pub fn check_listen(member: &MemberConfig) -> Result<(), InvalidMember> {
-    let all: Vec<&String> = member.listen_addresses().collect();
-    for (index, address) in all.iter().enumerate() {
+    let addresses: Vec<&String> = member.listen_addresses().collect();
+    for (index, address) in addresses.iter().enumerate() {
         check_address(address).map_err(InvalidMember::NotAnAddress)?;
-        if all[..index].contains(address) {
+        if addresses[..index].contains(address) {
             return Err(InvalidMember::ListensTwice { id: member.id, address: address.to_string() });
         }
     }

@@ -1,5 +1,5 @@
 //! Converts a configuration file of the Go prototype to an equivalent `ios.toml`. Only `ios config convert` accepts
-//! such a file; every other command refuses it and prints the command that converts it.
+//! such a file; every other command rejects it and prints the command that converts it.
 //!
 //! | prototype | `ios.toml` |
 //! | --- | --- |
@@ -234,7 +234,7 @@ impl Translation {
         Ok(())
     }
 
-    fn add_setting(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
+    fn add_setting(&mut self, entry: &IniEntry<'_>, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let add = |table: &mut Vec<Line>, key: &str, value: String| {
             table.push(Line { text: format!("{key} = {value}"), source_line: entry.line });
         };
@@ -258,7 +258,7 @@ impl Translation {
             "BatchInterval" => {
                 add(&mut self.node, "batch_interval", quoted(format!("{}ms", entry.number(0, 3_600_000)?)))
             }
-            "MaxBatch" => self.add_max_batch(entry, all)?,
+            "MaxBatch" => self.add_max_batch(entry, entries)?,
             "Name" | "Application" => self.add_application(entry)?,
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
                 self.cluster.push(Line { text: format!("# {} has no equivalent", entry.key), source_line: entry.line });
@@ -289,8 +289,8 @@ impl Translation {
 
     /// Converts `MaxBatch`. In the prototype it had no effect without a `BatchInterval`: each batch then held one
     /// request.
-    fn add_max_batch(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
-        let interval = all.iter().find(|entry| entry.key == "BatchInterval");
+    fn add_max_batch(&mut self, entry: &IniEntry<'_>, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
+        let interval = entries.iter().find(|entry| entry.key == "BatchInterval");
         let has_interval = interval.map_or(Ok(0), |interval| interval.number(0, 3_600_000))? > 0;
         let text = match (entry.number(0, 1 << 20)?, has_interval) {
             (0, true) => return Err(entry.invalid_value("from 1 to 1048576 if BatchInterval is set")),
@@ -335,9 +335,9 @@ mod tests {
 
     /// Checks that converting `text` fails with `error`, and that loading `text` as a configuration fails the same way.
     fn check(text: &str, error: Expect) {
-        let refused = ClusterFile::parse("server.conf", text).unwrap_err();
-        assert_eq!(convert("server.conf", text).unwrap_err(), refused);
-        error.assert_eq(&refused.to_string());
+        let rejection = ClusterFile::parse("server.conf", text).unwrap_err();
+        assert_eq!(convert("server.conf", text).unwrap_err(), rejection);
+        error.assert_eq(&rejection.to_string());
     }
 
     /// A file that sets every key to a value other than its default.
@@ -375,10 +375,11 @@ PersistenceMode = none
         assert_eq!((options.delegate, options.participant), (Delegate::Rotate(1), Participant::Forward));
         assert_eq!((options.batch_interval, options.max_batch), (Nanos::millis(12), 34));
         assert_eq!((options.length, options.snapshot_interval), (1000, 6));
-        let draft = file.configuration.spec();
-        assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
+        let spec = file.configuration.spec();
+        assert_eq!((spec.quorum.to_string().as_str(), spec.window), ("non-strict-majority", 5));
         assert_eq!(file.persistence, Persistence::None);
-        let addresses: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
+        let addresses: Vec<(&str, &str)> =
+            file.members.iter().map(|member| (member.peer.as_str(), member.client.as_str())).collect();
         assert_eq!(addresses, [("10.0.0.1:8090", "10.0.0.1:8080"), ("[::1]:8091", "[::1]:8081")]);
 
         expect![[r#"
@@ -549,9 +550,9 @@ PersistenceMode = none
 
     #[test]
     fn the_rejection_names_the_conversion_command() {
-        let refused = |file: &str| ClusterFile::parse(file, SERVERS).unwrap_err().to_string();
-        assert!(refused("my file.conf").ends_with(" config convert 'my file.conf' ios.toml"));
-        assert!(refused("ios.toml").starts_with("ios.toml:2: "), "a .toml file gets TOML errors");
+        let rejection = |file: &str| ClusterFile::parse(file, SERVERS).unwrap_err().to_string();
+        assert!(rejection("my file.conf").ends_with(" config convert 'my file.conf' ios.toml"));
+        assert!(rejection("ios.toml").starts_with("ios.toml:2: "), "a .toml file gets TOML errors");
         assert!(!is_ini("a.conf", "[[member]]\nid = 0") && !is_ini("a", "[unsafe]\npersistence = \"none\""));
     }
 }

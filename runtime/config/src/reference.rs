@@ -34,16 +34,17 @@ fn bounds(setting: &Setting) -> Vec<String> {
 }
 
 fn row(setting: &Setting) -> String {
-    let draft = SettingsBuilder::default();
-    let default = match (setting.write)(&draft) {
+    let builder = SettingsBuilder::default();
+    let default = match (setting.write)(&builder) {
         Some(_) if setting.section == "member" => "required".to_owned(),
         Some(value) => format!("`{value}`"),
         None => String::new(),
     };
-    let expected = (setting.expected)(&draft);
+    let expected = (setting.expected)(&builder);
     // The page explains these types once, so the table gives only their short names.
-    let common_type = ["a whole number,", "a size,", "a duration in"].into_iter().find(|it| expected.starts_with(it));
-    let expected = common_type.map_or(expected.as_str(), |it| it.trim_end_matches(',').trim_end_matches(" in"));
+    let common_type =
+        ["a whole number,", "a size,", "a duration in"].into_iter().find(|prefix| expected.starts_with(prefix));
+    let expected = common_type.map_or(expected.as_str(), |prefix| prefix.trim_end_matches(',').trim_end_matches(" in"));
     let values = [vec![expected.to_owned()], bounds(setting)].concat().join("; ");
     format!("| `{}` | {default} | {values} | {} |\n", setting.key, setting.description.trim())
 }
@@ -52,10 +53,11 @@ fn row(setting: &Setting) -> String {
 fn page_lists_every_setting() {
     let page = include_str!("../../../docs/reference/configuration.md");
     let mut text = page.split_once(HEADING).expect("the page has the heading").0.to_owned() + HEADING;
-    for (is_advanced, handshake) in [(false, PROMISED), (true, ADVANCED)] {
-        text += handshake;
+    for (is_advanced, introduction) in [(false, PROMISED), (true, ADVANCED)] {
+        text += introduction;
         for section in sections() {
-            let rows: String = in_section(section).filter(|it| it.is_advanced == is_advanced).map(row).collect();
+            let rows: String =
+                in_section(section).filter(|setting| setting.is_advanced == is_advanced).map(row).collect();
             if rows.is_empty() {
                 continue;
             }
@@ -67,7 +69,7 @@ fn page_lists_every_setting() {
     expect_test::expect_file!["../../../docs/reference/configuration.md"].assert_eq(&text);
 }
 
-/// Within 1.x, this list may only grow.
+/// Within 1.x, the list of promised settings may only grow.
 #[test]
 fn promised_settings_stay() {
     let promised = [
@@ -80,6 +82,6 @@ fn promised_settings_stay() {
         ("timing", "heartbeat election_timeout"),
     ];
     let promised = promised.into_iter().flat_map(|(section, keys)| keys.split(' ').map(move |key| (section, key)));
-    let marked = SETTINGS.iter().filter(|it| !it.is_advanced).map(|it| (it.section, it.key));
+    let marked = SETTINGS.iter().filter(|setting| !setting.is_advanced).map(|setting| (setting.section, setting.key));
     assert_eq!(Vec::from_iter(marked), Vec::from_iter(promised));
 }

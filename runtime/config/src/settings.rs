@@ -32,7 +32,7 @@ pub(super) struct Setting {
     pub description: &'static str,
     /// The valid values, for the sentence "... must be {expected}".
     pub expected: fn(&SettingsBuilder) -> String,
-    /// Stores a value in the draft. The error is a detail to append to the "must be" sentence, and can be empty.
+    /// Stores a value in the builder. The error is a detail to append to the "must be" sentence, and can be empty.
     pub read: fn(&mut SettingsBuilder, &DeValue<'_>) -> Result<(), String>,
     /// The value as TOML. `None` if the key must be omitted, as for an optional setting that is not set.
     pub write: fn(&SettingsBuilder) -> Option<String>,
@@ -54,16 +54,16 @@ macro_rules! settings {
             is_advanced: settings!(@is_advanced $tier),
             #[cfg(test)]
             description: concat!($($doc),+),
-            expected: |draft| ValueType::expected(&$type, &draft.$($field).+),
-            read: |draft, value| $type.read(value).map(|value| draft.$($field).+ = value),
-            write: |draft| $type.write(&draft.$($field).+),
+            expected: |builder| ValueType::expected(&$type, &builder.$($field).+),
+            read: |builder, value| $type.read(value).map(|value| builder.$($field).+ = value),
+            write: |builder| $type.write(&builder.$($field).+),
             change: settings!(@change $($field).+ $(, $change)?),
         },)+)+];
     };
     (@is_advanced promised) => { false };
     (@is_advanced advanced) => { true };
     (@change $($field:ident).+) => { None };
-    (@change $($field:ident).+, $change:path) => { Some(|draft| $change(Clone::clone(&draft.$($field).+))) };
+    (@change $($field:ident).+, $change:path) => { Some(|builder| $change(Clone::clone(&builder.$($field).+))) };
 }
 
 settings! {
@@ -304,24 +304,24 @@ pub(super) fn in_section(section: &str) -> impl Iterator<Item = &'static Setting
 }
 
 impl Setting {
-    /// Sets the value in `draft`. The error is a complete message.
-    pub fn set(&self, draft: &mut SettingsBuilder, value: &DeValue<'_>) -> Result<(), String> {
-        (self.read)(draft, value).map_err(|why| {
-            let colon = if why.is_empty() { "" } else { ": " };
-            format!("{} in [{}] must be {}{colon}{why}", self.key, self.section, (self.expected)(draft))
+    /// Sets the value in `builder`. The error is a complete message.
+    pub fn set(&self, builder: &mut SettingsBuilder, value: &DeValue<'_>) -> Result<(), String> {
+        (self.read)(builder, value).map_err(|reason| {
+            let colon = if reason.is_empty() { "" } else { ": " };
+            format!("{} in [{}] must be {}{colon}{reason}", self.key, self.section, (self.expected)(builder))
         })
     }
 
     /// Like [`Self::set`], for the text of an environment variable or a command-line argument. The text is a TOML
     /// value, or a string without quotes.
-    pub fn set_text(&self, draft: &mut SettingsBuilder, text: &str) -> Result<(), String> {
+    pub fn set_text(&self, builder: &mut SettingsBuilder, text: &str) -> Result<(), String> {
         let unquoted = DeValue::String(text.into());
-        let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
-        match (self.read)(draft, value.get_ref()) {
+        let Ok(value) = DeValue::parse(text) else { return self.set(builder, &unquoted) };
+        match (self.read)(builder, value.get_ref()) {
             // An empty reason means that the type is wrong, such as the number `60` for a duration. Reading the value
             // again as a string gives an error that explains the problem.
-            Err(why) if why.is_empty() => self.set(draft, &unquoted),
-            _ => self.set(draft, value.get_ref()),
+            Err(reason) if reason.is_empty() => self.set(builder, &unquoted),
+            _ => self.set(builder, value.get_ref()),
         }
     }
 
@@ -333,7 +333,7 @@ impl Setting {
 
 /// The keys that `ios cluster set` takes, separated by commas.
 pub fn changeable_keys() -> String {
-    SETTINGS.iter().filter(|setting| setting.change.is_some()).map(|it| it.key).collect::<Vec<_>>().join(", ")
+    SETTINGS.iter().filter(|setting| setting.change.is_some()).map(|setting| setting.key).collect::<Vec<_>>().join(", ")
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -353,17 +353,18 @@ pub enum InvalidChange {
 pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let (key, value) = text.split_once('=').ok_or(InvalidChange::Syntax)?;
     let key = key.trim();
-    let mut draft = SettingsBuilder::default();
-    let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
+    let mut builder = SettingsBuilder::default();
+    let Some((setting, change)) =
+        SETTINGS.iter().filter(|setting| setting.key == key).find_map(|setting| Some((setting, setting.change?)))
     else {
         let message = removed(|section, old_key| section == "cluster" && old_key == key);
         return Err(message.map_or_else(|| InvalidChange::Unchangeable(key.to_owned()), InvalidChange::Removed));
     };
-    setting.set_text(&mut draft, value.trim()).map(|()| change(&draft)).map_err(InvalidChange::Value)
+    setting.set_text(&mut builder, value.trim()).map(|()| change(&builder)).map_err(InvalidChange::Value)
 }
 
 /// The keys of `[cluster]`, with their values in `cluster` as TOML.
 pub fn cluster_values(cluster: &ConfigurationSpec) -> Vec<(&'static str, String)> {
-    let draft = SettingsBuilder { cluster: cluster.clone(), ..SettingsBuilder::default() };
-    in_section("cluster").filter_map(|setting| Some((setting.key, (setting.write)(&draft)?))).collect()
+    let builder = SettingsBuilder { cluster: cluster.clone(), ..SettingsBuilder::default() };
+    in_section("cluster").filter_map(|setting| Some((setting.key, (setting.write)(&builder)?))).collect()
 }

@@ -16,13 +16,13 @@ pub fn find_listener(port: u16) -> String {
     format!("ss -ltnp 'sport = :{port}'")
 }
 
-/// Quotes a word for a shell, if it needs quotes.
-pub fn quoted(word: &str) -> String {
+/// Quotes an argument for a shell, if it needs quotes.
+pub fn quoted(argument: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "%+,-./:=@_".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        return argument.to_owned();
     }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    format!("'{}'", argument.replace('\'', r"'\''"))
 }
 
 /// The absolute form of `path` as a string; `None` if that form cannot be determined or is not UTF-8.
@@ -30,7 +30,7 @@ pub fn absolute_text(path: &Path) -> Option<String> {
     absolute(path).ok()?.to_str().map(str::to_owned)
 }
 
-/// The word that runs this program in a shell: `ios` if `PATH` leads to this program, and otherwise its full path.
+/// The name by which a shell runs this binary: `ios` if `PATH` leads to it, and otherwise its full path.
 pub fn program() -> String {
     let Ok(own_path) = env::current_exe() else { return "ios".to_owned() };
     let search_path = env::var_os("PATH").unwrap_or_default();
@@ -52,6 +52,6 @@ pub fn as_user(Owner { user, group }: Owner, command: &str) -> String {
 
 /// The command line of this process.
 pub fn own_command() -> String {
-    let arguments = env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
+    let arguments = env::args_os().skip(1).map(|argument| quoted(&argument.to_string_lossy()));
     [quoted(&program())].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }

@@ -1,10 +1,10 @@
-//! The settings that only a member of the store honours. They are plain values here, and `iosdb-store-server` applies
-//! them.
+//! The settings that apply only to a member of the key-value store. They are plain values here, and
+//! `iosdb-store-server` applies them.
 
 use crate::ClusterFile;
 use std::{fmt, ops::RangeInclusive, str::FromStr};
 
-/// A higher cost would occupy a member for seconds.
+/// The valid values of `bcrypt_cost`. With a higher cost, one hash would keep a member busy for seconds.
 pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 
 /// A release of etcd 3.
@@ -33,7 +33,7 @@ impl FromStr for EtcdVersion {
 }
 
 impl ClusterFile {
-    /// The keys that are set, but mean nothing to a member of another service.
+    /// The store-only keys that are set in this file. They have no effect on a member of another service.
     pub fn store_settings(&self) -> Vec<&'static str> {
         let default = Self::default();
         let members = &self.members;

@@ -59,8 +59,8 @@ fn missing_settings_have_defaults() {
     let file = ClusterFile::parse("ios.toml", MEMBERS).unwrap();
     assert_eq!(file.options, default_options());
     assert_eq!(file.persistence, Persistence::Dsync);
-    let draft = ConfigurationSpec { members: vec![NodeId(0), NodeId(2)], ..Default::default() };
-    assert_eq!(*file.configuration.spec(), draft);
+    let spec = ConfigurationSpec { members: vec![NodeId(0), NodeId(2)], ..Default::default() };
+    assert_eq!(*file.configuration.spec(), spec);
     assert_eq!(file.member(NodeId(2)).unwrap().client, "127.0.0.3:8080");
     assert_eq!(file.member(NodeId(1)), None);
 }
@@ -152,7 +152,7 @@ fn every_key_sets_its_option() {
         },
         ..default_options()
     };
-    let draft = ConfigurationSpec {
+    let spec = ConfigurationSpec {
         members: vec![NodeId(0), NodeId(2)],
         roles: [].into(),
         quorum: QuorumSpec::Fixed(2),
@@ -163,7 +163,7 @@ fn every_key_sets_its_option() {
         application: "kv-store".to_owned(),
     };
     assert_eq!(file.options, options);
-    assert_eq!(*file.configuration.spec(), draft);
+    assert_eq!(*file.configuration.spec(), spec);
     assert_eq!(file.max_state_bytes, Some(20));
     let clients = file.reservations().unwrap().clients;
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
@@ -178,7 +178,7 @@ fn members_have_zones_and_roles_and_a_useless_layout_is_rejected() {
         ClusterFile::parse("ios.toml", &text).map_err(|error| error.to_string())
     };
     let file = parse("majority", ["zone = 'west'", "role = 'reader'"]).unwrap();
-    assert_eq!(Vec::from_iter(file.options.addresses.values().map(|it| it.zone.as_str())), ["west", ""]);
+    assert_eq!(Vec::from_iter(file.options.addresses.values().map(|addresses| addresses.zone.as_str())), ["west", ""]);
     assert_eq!(file.configuration.quorums().readers(), iosdb_core::NodeSet::only(NodeId(1)));
     for (quorum, lines, error) in [
         ("majority", ["role = 'reader'"; 2], "ios.toml:5: every member is a reader"),
@@ -187,8 +187,8 @@ fn members_have_zones_and_roles_and_a_useless_layout_is_rejected() {
         ("majority", ["", "zone = 'n0'"], "would be taken for a member"),
         ("majority", ["", "zone = 'a b'"], "is not a zone"),
     ] {
-        let found = parse(quorum, lines).unwrap_err();
-        assert!(found.contains(error), "{found}");
+        let message = parse(quorum, lines).unwrap_err();
+        assert!(message.contains(error), "{message}");
     }
 }
 
@@ -229,15 +229,15 @@ fn removed_settings_are_rejected_in_files_variables_and_changes() {
         ("cluster", "index_exclusivity", "true"),
         ("cluster", "implicit_commit", "false"),
     ] {
-        let why = format!("{key} in [{section}] no longer exists: ");
+        let reason = format!("{key} in [{section}] no longer exists: ");
         let error = ClusterFile::parse("ios.toml", &format!("[{section}]\n{key} = {value}{MEMBERS}")).unwrap_err();
-        assert!(error.to_string().starts_with(&format!("ios.toml:2: {why}")), "{error}");
+        assert!(error.to_string().starts_with(&format!("ios.toml:2: {reason}")), "{error}");
         let name = format!("IOS_{section}_{key}").to_uppercase();
         let error = ClusterFile::parse_with("ios.toml", MEMBERS, &[(name.clone(), value.to_owned())]).unwrap_err();
-        assert!(error.to_string().starts_with(&format!("{name}: {why}")), "{error}");
+        assert!(error.to_string().starts_with(&format!("{name}: {reason}")), "{error}");
         if section == "cluster" {
             let error = parse_change(&format!("{key}={value}")).unwrap_err();
-            assert!(error.to_string().starts_with(&why), "{error}");
+            assert!(error.to_string().starts_with(&reason), "{error}");
         }
     }
 }
@@ -463,13 +463,14 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
 /// Fails if two rows of the settings table write to the same field, as after a copy-and-paste mistake.
 #[test]
 fn each_setting_has_its_own_field() {
-    let values =
-        |draft: &SettingsBuilder| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();
+    let values = |builder: &SettingsBuilder| {
+        settings::SETTINGS.iter().map(|setting| (setting.write)(builder)).collect::<Vec<_>>()
+    };
     for setting in settings::SETTINGS {
-        let mut draft = SettingsBuilder::default();
-        let before = values(&draft);
-        if ["7", "5MB", "7s", "true"].iter().any(|text| setting.set_text(&mut draft, text).is_ok()) {
-            let changed = before.iter().zip(values(&draft)).filter(|(before, after)| *before != after).count();
+        let mut builder = SettingsBuilder::default();
+        let before = values(&builder);
+        if ["7", "5MB", "7s", "true"].iter().any(|text| setting.set_text(&mut builder, text).is_ok()) {
+            let changed = before.iter().zip(values(&builder)).filter(|(before, after)| *before != after).count();
             assert!(changed <= 1, "{} changes {changed} settings", setting.key);
         }
     }
@@ -477,11 +478,11 @@ fn each_setting_has_its_own_field() {
 
 #[test]
 fn cluster_set_accepts_the_same_values_as_the_file() {
-    let mut draft = ConfigurationSpec::default();
+    let mut spec = ConfigurationSpec::default();
     let cluster_lines = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
-    cluster_lines.for_each(|line| parse_change(line).unwrap().apply(&mut draft));
+    cluster_lines.for_each(|line| parse_change(line).unwrap().apply(&mut spec));
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
-    assert_eq!(cluster_values(&draft), cluster_values(file.configuration.spec()));
+    assert_eq!(cluster_values(&spec), cluster_values(file.configuration.spec()));
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
     assert!(parse_change("heartbeat=1s").unwrap_err().to_string().contains("only these settings can: quorum, window"));
     assert!(parse_change("session_ttl=60").unwrap_err().to_string().contains("must be a duration"));

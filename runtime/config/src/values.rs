@@ -56,7 +56,7 @@ impl<T: 'static> ValueType<T> {
 
 /// `text` as a TOML string, with quotes and escapes.
 pub fn quoted(text: impl Display) -> String {
-    // TOML has the escapes of JSON, and one more forbidden character.
+    // TOML uses the escapes of JSON, but also forbids the character DEL.
     serde_json::Value::String(text.to_string()).to_string().replace('\x7f', "\\u007f")
 }
 
@@ -126,9 +126,15 @@ pub(super) fn choice<T: Copy + PartialEq + 'static>(choices: &[(&'static str, T)
     let by_value = choices.to_vec();
     let read = move |value: &DeValue<'_>| {
         let text = string(value)?;
-        by_name.iter().find(|it| it.0 == text).map(|it| it.1).ok_or_else(|| format!("\"{text}\" is unknown"))
+        by_name
+            .iter()
+            .find(|choice| choice.0 == text)
+            .map(|choice| choice.1)
+            .ok_or_else(|| format!("\"{text}\" is unknown"))
     };
-    ValueType::new(&expected.join(" or "), read, move |value| as_string(&by_value.iter().find(|it| it.1 == *value)?.0))
+    ValueType::new(&expected.join(" or "), read, move |value| {
+        as_string(&by_value.iter().find(|choice| choice.1 == *value)?.0)
+    })
 }
 
 pub(super) fn path() -> ValueType<PathBuf> {
@@ -141,7 +147,7 @@ pub(super) fn names() -> ValueType<Vec<String>> {
     let read = |value: &DeValue<'_>| {
         let items = value.as_array().filter(|items| !items.is_empty()).ok_or_else(String::new)?;
         let name =
-            |item: &DeValue<'_>| Some(string(item)?.to_owned()).filter(|it| !it.is_empty()).ok_or_else(String::new);
+            |item: &DeValue<'_>| Some(string(item)?.to_owned()).filter(|text| !text.is_empty()).ok_or_else(String::new);
         items.iter().map(|item| name(item.get_ref())).collect()
     };
     let write = |names: &Vec<String>| Some(serde_json::Value::from(names.clone()).to_string());
@@ -160,7 +166,8 @@ pub(super) fn zone() -> ValueType<String> {
     ValueType::new("a name in quotes, such as \"west\"", |value| parse_zone(string(value)?), as_string)
 }
 
-/// Checks the name of a zone. Commands take a zone wherever they take members, so it must not look like one.
+/// Checks the name of a zone. Commands accept a zone wherever they accept members, so the name must not look like a
+/// member's id.
 pub fn parse_zone(text: &str) -> Result<String, String> {
     check_zone(text)?;
     match text.strip_prefix('n').unwrap_or(text).parse::<u64>() {

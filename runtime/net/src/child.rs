@@ -26,8 +26,8 @@ const AWS_SECRETS: [&str; 6] = [
 pub enum Purpose {
     /// Another `ios` that carries out the user's command in place of this one. It inherits everything.
     Continuation,
-    /// A command that the user has named, as in `ios lock`. It loses the passwords that are meant for `ios`. It keeps
-    /// the credentials of other programs, because it may be `etcdctl` or `aws`.
+    /// A command that the user has named, as in `ios lock`. It does not inherit the passwords that are meant for `ios`.
+    /// It keeps the credentials of other programs, because it may be `etcdctl` or `aws`.
     UserCommand,
     /// The `credential_process` of an AWS profile. It keeps only the credentials for AWS, from which it may derive
     /// others.

@@ -17,14 +17,14 @@ pub struct Clock {
 impl Clock {
     /// Returns a time later than every earlier reading of this clock.
     pub fn now(&mut self) -> Time {
-        self.last = Time(read_ns(CLOCK)).max(self.last + Nanos::nanos(1));
+        self.last = Time(read_ns(CLOCK)).max(self.last + Nanos(1));
         self.last
     }
 
     /// Returns the last reading plus one nanosecond, without a system call. Use it for events that had already happened
     /// at the time of that reading.
     pub fn tick(&mut self) -> Time {
-        self.last = self.last + Nanos::nanos(1);
+        self.last = self.last + Nanos(1);
         self.last
     }
 }

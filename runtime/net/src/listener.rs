@@ -1,5 +1,5 @@
 //! Listening sockets. They are bound early, so that a port conflict is reported at once. They start to listen late, so
-//! that connections are accepted only when the member can answer them.
+//! that connections are accepted only when the member can serve them.
 //!
 //! An orchestrator might publish a member's host name, or assign the member's IP address, only after the process has
 //! started. So binding waits until the name resolves and the address exists.
@@ -34,7 +34,7 @@ const ACCEPTS_PER_ITERATION: usize = 16;
 /// The address of both ends of a Unix socket, so that the rules for loopback apply to it.
 const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// A place to listen at.
+/// An address to listen on, and whether it serves TLS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Port {
     /// `host:port`, or the path of a Unix socket.
@@ -57,7 +57,8 @@ impl Port {
         Self { address: address.into(), is_unix: false, scheme: Scheme::Tls }
     }
 
-    /// Waits for a TCP address to exist, as [`Listener::bind`] does.
+    /// Binds a socket to this address. For a TCP address, it waits until the address exists, as [`Listener::bind`]
+    /// does.
     pub fn bind(&self, kind: &'static str) -> Result<BoundSocket, ListenError> {
         let Self { ref address, is_unix, scheme } = *self;
         if !is_unix {
@@ -134,11 +135,11 @@ enum Socket {
 impl Socket {
     fn accept(&self) -> io::Result<(Pipe, SocketAddr)> {
         match self {
-            // A socket on `[::]` reports IPv4 addresses as IPv6 addresses.
-            Self::Tcp(socket) => {
-                socket.accept().map(|(it, at)| (Pipe::new(it), (at.ip().to_canonical(), at.port()).into()))
-            }
-            Self::Unix(socket) => socket.accept().map(|(it, _)| (Pipe::unix(it), UNIX_ADDRESS)),
+            // A socket on `[::]` reports IPv4 peers as IPv4-mapped IPv6 addresses, so they are converted back.
+            Self::Tcp(socket) => socket
+                .accept()
+                .map(|(stream, address)| (Pipe::new(stream), (address.ip().to_canonical(), address.port()).into())),
+            Self::Unix(socket) => socket.accept().map(|(stream, _)| (Pipe::unix(stream), UNIX_ADDRESS)),
         }
     }
 }
@@ -146,7 +147,7 @@ impl Socket {
 /// One or more listening sockets. Creates a [`Pipe`] for each connection.
 #[derive(Debug)]
 pub struct Listener {
-    /// Each with its [`Port::scheme`]. Never empty.
+    /// The sockets, each with its [`Port::scheme`]. Never empty.
     sockets: Vec<(Socket, Scheme)>,
     /// Who the socket is for, such as "peers". Used in log messages.
     kind: &'static str,
@@ -229,14 +230,15 @@ impl Listener {
     /// Accepts waiting connections, but only a few per call.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
-        if self.next_accept_at.is_some_and(|at| at <= now) {
+        if self.next_accept_at.is_some_and(|accept_time| accept_time <= now) {
             let sockets = 0..self.sockets.len();
             self.next_accept_at = sockets.filter_map(|index| self.accept_at(index, now, &mut accepted)).min();
         }
         accepted
     }
 
-    /// Returns when to accept at this socket again.
+    /// Accepts connections on the socket with this index. Returns when to accept on it again, or `None` if no
+    /// connection is waiting.
     fn accept_at(&mut self, index: usize, now: Time, accepted: &mut Vec<(Pipe, SocketAddr)>) -> Option<Time> {
         for _ in 0..ACCEPTS_PER_ITERATION {
             let (socket, scheme) = &self.sockets[index];
@@ -301,7 +303,7 @@ fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
     rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
-    // Connections of an earlier process may still occupy the port.
+    // Without `SO_REUSEADDR`, lingering connections of an earlier process could still block the port.
     sockopt::set_socket_reuseaddr(&socket, true)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
@@ -311,7 +313,8 @@ fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
 }
 
 fn bind_to_path(path: &str) -> io::Result<OwnedFd> {
-    // An earlier process leaves its socket behind. Any other file stays, and so does a socket that is in use.
+    // Removes a stale socket file that an earlier process has left behind. A socket that is in use is kept, and so is
+    // any other kind of file.
     if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
         && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     {

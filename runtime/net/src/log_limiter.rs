@@ -1,4 +1,4 @@
-//! A rate limit for log lines about events that may happen thousands of times a second, such as refused connections.
+//! A rate limit for log lines about events that may happen thousands of times a second, such as rejected connections.
 //!
 //! All events of an initial burst are logged. After that, one event is logged per interval, and the interval doubles
 //! up to an hour. Each line says how many events were suppressed before it. The limiter starts over once no

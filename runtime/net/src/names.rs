@@ -1,7 +1,7 @@
 //! Resolves host names. A name is resolved again for every attempt to connect, because an orchestrator that moves a
 //! member may give it a new address under the same name.
 //!
-//! Resolving may take minutes if no name server answers. So every lookup has a thread of its own, and delays only the
+//! Resolving may take minutes if no name server responds. So every lookup has a thread of its own, and delays only the
 //! connections that need that name.
 
 use mio::Waker;
@@ -136,7 +136,7 @@ impl<K: PartialEq> Resolver<K> {
 }
 
 fn send_and_wake(sender: &Sender<LookupResult>, waker: &Waker, result: LookupResult) {
-    // The loop may have ended meanwhile.
+    // The send fails if the event loop has exited in the meantime.
     if sender.send(result).is_ok()
         && let Err(error) = waker.wake()
     {
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lookup_answers_all_requests_for_a_name_that_were_not_cancelled() {
+    fn one_lookup_serves_all_requests_for_a_name_that_were_not_cancelled() {
         let mut poll = Poll::new().unwrap();
         let mut resolver = Resolver::new(Arc::new(Waker::new(poll.registry(), Token(0)).unwrap()));
         ["a", "b", "c"].into_iter().for_each(|requester| resolver.start(requester, "localhost:7200"));

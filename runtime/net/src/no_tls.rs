@@ -13,11 +13,12 @@ impl Certificates {
     }
 }
 
-/// Uninhabited stand-in for the client's TLS configuration, used when the feature `tls` is disabled.
+/// The TLS settings of a client. This build has no TLS, so the type has no values. Enable the feature `tls` to use it.
 #[derive(Clone, Debug)]
 pub enum ClientTls {}
 
 impl ClientTls {
+    /// Begins the client's side of a TLS connection. It can never be called in a build without the feature `tls`.
     pub fn session(&self, _: &str) -> std::io::Result<Session> {
         match *self {}
     }

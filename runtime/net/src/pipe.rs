@@ -1,4 +1,4 @@
-//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces of data are coalesced, so that they
+//! A non-blocking TCP connection with a send queue and optional TLS. Small chunks of data are coalesced, so that they
 //! are sent with few system calls.
 //!
 //! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call returns
@@ -17,11 +17,11 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of pieces in one vectored write.
+/// Maximum number of chunks in one vectored write.
 const IOVECS_MAX: usize = 64;
-/// Pieces up to this size are copied into one buffer, which is cheaper than an `iovec` for each piece.
+/// Chunks up to this size are copied into one buffer, which is cheaper than an `iovec` for each chunk.
 const COALESCE_MAX: usize = 1 << 10;
-/// Once all data is sent, the buffer for small pieces is freed if its capacity exceeds this.
+/// Once all data is sent, the buffer for small chunks is freed if its capacity exceeds this.
 const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy connection cannot starve others.
 const READ_PER_ITERATION_MAX: usize = 256 << 10;
@@ -32,7 +32,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Debug)]
 pub struct Pipe {
     socket: TcpStream,
-    /// If false, `socket` holds a Unix socket. That reads and writes in the same way, but lacks the options of TCP.
+    /// If false, `socket` holds a Unix socket, which is read and written in the same way, but lacks the TCP options.
     is_tcp: bool,
     /// With TLS, the queues below hold encrypted bytes.
     tls: Option<Box<Session>>,
@@ -41,14 +41,14 @@ pub struct Pipe {
     is_readable: bool,
     is_writable: bool,
     /// The peer has closed its sending direction. Earlier data may still be unread.
-    has_ended: bool,
+    is_read_closed: bool,
     queue: VecDeque<Bytes>,
-    /// Small pieces, copied into one buffer. They are sent after the pieces in `queue`.
+    /// Small chunks, copied into one buffer. They are sent after the chunks in `queue`.
     coalesced: BytesMut,
     /// Total bytes in `queue` and `coalesced`.
     queued_bytes: usize,
-    /// The bytes that were sent of the first piece in `queue`.
-    sent_of_chunk: usize,
+    /// How many bytes of the first chunk in `queue` have been sent. They occupy memory until the whole chunk is sent.
+    sent_bytes_of_first_chunk: usize,
 }
 
 /// Why a connection can no longer be used.
@@ -77,11 +77,11 @@ impl Pipe {
             is_tls_undecided: false,
             is_readable: false,
             is_writable: false,
-            has_ended: false,
+            is_read_closed: false,
             queue,
             coalesced,
             queued_bytes: 0,
-            sent_of_chunk: 0,
+            sent_bytes_of_first_chunk: 0,
         }
     }
 
@@ -169,8 +169,8 @@ impl Pipe {
 
     /// Records a readiness event from the poll.
     pub fn ready(&mut self, event: &mio::event::Event) {
-        self.has_ended |= event.is_read_closed() || event.is_error();
-        self.is_readable |= event.is_readable() || self.has_ended;
+        self.is_read_closed |= event.is_read_closed() || event.is_error();
+        self.is_readable |= event.is_readable() || self.is_read_closed;
         self.is_writable |= event.is_writable() || event.is_write_closed() || event.is_error();
     }
 
@@ -180,8 +180,8 @@ impl Pipe {
     }
 
     /// Whether the peer has closed its sending direction. Earlier data may still be unread.
-    pub fn has_ended(&self) -> bool {
-        self.has_ended
+    pub fn is_read_closed(&self) -> bool {
+        self.is_read_closed
     }
 
     /// Bytes waiting to be sent.
@@ -198,7 +198,7 @@ impl Pipe {
                     // A short read has drained the socket, and new data will cause another event. But if the end of the
                     // stream was already reported, no event follows, so the socket stays readable until a read
                     // returns 0.
-                    self.is_readable = self.has_ended || length == scratch.len();
+                    self.is_readable = self.is_read_closed || length == scratch.len();
                     return Ok(Some(length));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
@@ -240,17 +240,17 @@ impl Pipe {
         let Some(tls) = &mut self.tls else { return consume(bytes) };
         // If the client has disconnected while its ClientHello waited to be read, skip the handshake, which would only
         // delay other connections.
-        if self.has_ended && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
+        if self.is_read_closed && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
             return Err(PipeError::Closed.into());
         }
         let mut result = Ok(());
-        let decrypted = tls.receive(bytes, |plain| {
+        let decrypted = tls.receive(bytes, |plaintext| {
             if result.is_ok() {
-                result = consume(plain);
+                result = consume(plaintext);
             }
         });
         self.queue_encrypted();
-        result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
+        result.and(decrypted.map_err(|error| PipeError::Tls(error).into()))
     }
 
     /// Moves encrypted bytes from the TLS session to the send queue.
@@ -264,7 +264,7 @@ impl Pipe {
     /// Queues one frame.
     pub fn push(&mut self, frame: Encoded<'_>) {
         match frame {
-            Encoded::Contiguous(piece) => self.push_copy(piece),
+            Encoded::Contiguous(bytes) => self.push_copy(bytes),
             Encoded::Chunks(chunks) => self.push_chunks(chunks),
         }
     }
@@ -281,15 +281,15 @@ impl Pipe {
         }
     }
 
-    fn push_copy(&mut self, piece: &[u8]) {
+    fn push_copy(&mut self, bytes: &[u8]) {
         if let Some(tls) = &mut self.tls {
-            return tls.send(piece);
+            return tls.send(bytes);
         }
-        self.queued_bytes += piece.len();
-        self.coalesced.extend_from_slice(piece);
+        self.queued_bytes += bytes.len();
+        self.coalesced.extend_from_slice(bytes);
     }
 
-    /// Moves the small pieces to the end of the queue.
+    /// Moves the coalesced small chunks to the end of the queue.
     fn enqueue_coalesced(&mut self) {
         if !self.coalesced.is_empty() {
             self.queue.push_back(mem::take(&mut self.coalesced).freeze());
@@ -311,24 +311,24 @@ impl Pipe {
         Ok(())
     }
 
-    /// Makes one write system call. Most answers are a single piece, which is cheaper to send with a plain write than
+    /// Makes one write system call. Most responses are a single chunk, which is cheaper to send with a plain write than
     /// with a vectored one.
     fn write(&mut self) -> io::Result<usize> {
         if self.queue.is_empty() {
             return self.socket.write(&self.coalesced);
         }
         self.enqueue_coalesced();
-        let mut pieces = [IoSlice::new(&[]); IOVECS_MAX];
+        let mut slices = [IoSlice::new(&[]); IOVECS_MAX];
         let count = self.queue.len().min(IOVECS_MAX);
-        for (piece, bytes) in pieces.iter_mut().zip(&self.queue) {
-            *piece = IoSlice::new(bytes);
+        for (slice, bytes) in slices.iter_mut().zip(&self.queue) {
+            *slice = IoSlice::new(bytes);
         }
-        self.socket.write_vectored(&pieces[..count])
+        self.socket.write_vectored(&slices[..count])
     }
 
-    /// The memory of the send queue. A piece is freed only when all of it is sent.
+    /// The memory that the send queue holds, in bytes. A chunk is freed only when all of it is sent.
     pub fn held_bytes(&self) -> usize {
-        self.queued() + self.sent_of_chunk
+        self.queued() + self.sent_bytes_of_first_chunk
     }
 
     /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.
@@ -345,7 +345,7 @@ impl Pipe {
     fn discard_sent(&mut self, mut written: usize) {
         self.queued_bytes -= written;
         if self.queued_bytes == 0 {
-            self.sent_of_chunk = 0;
+            self.sent_bytes_of_first_chunk = 0;
             self.queue.clear();
             self.coalesced.clear();
             if self.coalesced.capacity() > RETAINED_MAX {
@@ -359,11 +359,11 @@ impl Pipe {
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {
                 bytes::Buf::advance(front, written);
-                self.sent_of_chunk += written;
+                self.sent_bytes_of_first_chunk += written;
                 return;
             }
             written -= front.len();
-            self.sent_of_chunk = 0;
+            self.sent_bytes_of_first_chunk = 0;
             self.queue.pop_front();
         }
     }

@@ -7,7 +7,7 @@ const SCRATCH_BYTES: usize = 64 << 10;
 
 /// The buffers with which a single thread reads its connections, one after another. Every read goes into `scratch`.
 /// From there, short payloads are copied to `payloads`, and long ones get memory of their own. The buffer is shared
-/// because a single buffer stays in the processor's cache, whereas separate buffers for all connections would not.
+/// because a single buffer stays in the CPU cache, whereas separate buffers for all connections would not.
 #[derive(Debug)]
 pub struct ReadBuffer {
     pub scratch: Vec<u8>,

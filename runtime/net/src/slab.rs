@@ -1,4 +1,5 @@
-//! Adds generations to the keys of the crate `slab`, which reuses them. So a stale key finds nothing.
+//! A wrapper around the crate `slab`, which reuses its keys. Each key here also has a generation, so that a stale key
+//! finds nothing instead of a newer value.
 
 /// The low bits of a key are its slot index, and the next 32 its generation. The top bits stay free for callers' tags.
 const SLOT_BITS: u32 = 24;
@@ -6,7 +7,7 @@ const SLOT_BITS: u32 = 24;
 /// Values by key, with constant-time access.
 #[derive(Debug)]
 pub struct Slab<T> {
-    /// Each value with its whole key.
+    /// Each value with its full key, including the generation.
     slots: slab::Slab<(u64, T)>,
     /// Counts removals. It wraps long after any stale key is gone.
     generation: u32,

@@ -25,7 +25,7 @@ pub struct Stream<M> {
 /// Why a connection can no longer be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The TCP connection has ended or failed.
+    /// The TCP connection was closed, or has failed.
     #[error(transparent)]
     Pipe(#[from] PipeError),
     /// The other end sent an invalid frame.

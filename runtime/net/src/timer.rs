@@ -57,8 +57,8 @@ impl Timer {
         Ok(Self { timer, fires_at: Time::ZERO })
     }
 
-    /// Sets the timer to fire after `remaining`. Returns false if the system refuses. The time is relative, because the
-    /// timer could miss an absolute time if someone changed the clock meanwhile.
+    /// Sets the timer to fire after `remaining`. Returns false if the system call fails. The time is relative, because
+    /// the timer could miss an absolute time if someone changed the clock meanwhile.
     fn set_after(&mut self, remaining: Duration) -> bool {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -113,16 +113,16 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn the_timer_fires_within_a_millisecond_and_can_be_reused() {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
-        let span = Nanos::micros(200);
+        let delay = Nanos::micros(200);
         let mut wait = || {
             let started_at = clock.now();
-            assert_eq!(timer.timeout(started_at, Some(started_at + span)), None, "the timer ends the wait");
+            assert_eq!(timer.timeout(started_at, Some(started_at + delay)), None, "the timer ends the wait");
             poll.poll(&mut events, None).unwrap();
             timer.fired();
             clock.now().since(started_at)
         };
         let shortest = (0..20).map(|_| wait()).min().unwrap();
-        assert!((span..Nanos::micros(900)).contains(&shortest), "{shortest}");
+        assert!((delay..Nanos::micros(900)).contains(&shortest), "{shortest}");
     }
 
     #[test]

@@ -36,13 +36,15 @@ pub fn store(reserved: &Reservations) -> Store {
 }
 
 impl Protocols {
+    /// Derives the settings from the configuration file and the member's memory reservations.
     pub fn of(file: &ClusterFile, reserved: &Reservations) -> Self {
         let small_bytes = (file.memory_budget() / 16).min(Retention::default().small_bytes);
         let retention = Retention {
             time: file.history_time,
             revisions: file.history_revisions.unwrap_or(0),
             small_bytes: if file.history_revisions.is_some() { 0 } else { small_bytes },
-            // Compactions begin below the hard limit. At that limit, every write would move the oldest revision.
+            // Compaction starts at 15/16 of the hard limit, because at the limit itself every write would advance the
+            // oldest revision.
             store_bytes: reserved.options.capacity.expect("a reservation has a capacity").service_bytes / 16 * 15,
         };
         let aliases = file.members.iter().filter_map(|member| member.http.as_ref());
@@ -60,14 +62,15 @@ impl Protocols {
 mod tests {
     use super::*;
 
-    /// The engine's crates cannot name the store and the gateway, which the simulator tests with their own defaults.
+    /// The engine's crates cannot depend on the store and the gateway, so they have copies of these defaults. The
+    /// copies must equal the originals, because those are what the simulator tests.
     #[test]
     fn the_file_has_the_defaults_and_the_limits_of_store_and_gateway() {
         let file = ClusterFile { memory: Some(1 << 40), ..ClusterFile::default() };
         let reserved = file.reservations().unwrap();
         let protocols = Protocols::of(&file, &reserved);
         assert_eq!((protocols.etcd_version, protocols.retention.time), (Version::default(), Retention::default().time));
-        let tested = |it: iosdb_gateway::Limits| (it.calls_max, it.sessions_max, it.progress_interval);
+        let tested = |limits: iosdb_gateway::Limits| (limits.calls_max, limits.sessions_max, limits.progress_interval);
         assert_eq!(tested(protocols.limits(&file.limits)), tested(iosdb_gateway::Limits::default()));
         assert_eq!(reserved.store.compacted_bytes_max, Limits::default().compacted_bytes_max);
         assert_eq!(iosdb_config::BCRYPT_COSTS, iosdb_gateway::BCRYPT_COSTS);

@@ -15,7 +15,7 @@ const CHUNK_BYTES: usize = 1 << 18;
 
 type Checksum = backup_file::Checksum<Sha256>;
 
-/// The hash that TLS has brought already.
+/// The hash function for the checksum of a backup. It comes from `ring`, which TLS already depends on.
 pub struct Sha256(Context);
 
 impl Default for Sha256 {
@@ -34,7 +34,7 @@ impl backup_file::Sha256 for Sha256 {
     }
 }
 
-/// The texts follow the name of the file.
+/// Why a backup cannot be read. Each message is written to follow the name of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot be read to its end: {0}")]
@@ -49,6 +49,7 @@ pub enum ReadError {
     OtherService { theirs: String, ours: String },
 }
 
+/// The contents of a backup whose checksum has been verified.
 pub struct Restored<S> {
     pub head: Head,
     /// The uncompressed size of the backup.
@@ -58,7 +59,7 @@ pub struct Restored<S> {
     pub configuration: ConfigurationSpec,
 }
 
-/// Whether the last bytes are the checksum of all others, as they are in a backup of any format.
+/// Whether the last bytes of `input` are the SHA-256 of all earlier bytes. This holds for a backup of any format.
 pub fn ends_with_checksum(mut input: impl Read) -> io::Result<bool> {
     const SHA256_BYTES: usize = 32;
     let mut checksum = Checksum::default();
@@ -79,7 +80,7 @@ pub fn read<S: Service>(
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line)?;
     if let Some(format) = other_format(&line) {
-        // One flipped bit can name another format too.
+        // A single flipped bit can also change the format number, so the checksum is verified before it is trusted.
         if !ends_with_checksum(line.as_slice().chain(input))? {
             return Err(ReadError::Corrupted);
         }
@@ -92,10 +93,11 @@ pub fn read<S: Service>(
     checksum.add(&line);
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
-    let ours = &configuration.spec().application;
-    // The backup of another service is read to its end, because only the checksum tells it from a damaged one.
+    let own_application = &configuration.spec().application;
+    // A backup of another service is not restored, but it is still read to its end, because only the checksum
+    // distinguishes it from a corrupted backup.
     let mut feed = |bytes: &[u8]| match restorer.configuration() {
-        Some(source) if source.application != *ours => Ok(()),
+        Some(source) if source.application != *own_application => Ok(()),
         _ => restorer.feed(bytes).map_err(|_| ReadError::Corrupted),
     };
     let mut bytes = 0;
@@ -119,18 +121,21 @@ pub fn read<S: Service>(
             unread_bytes -= chunk.len();
         }
     }
-    let expected = checksum.end();
+    let expected_checksum = checksum.end();
     let mut trailer = Vec::new();
-    input.take(expected.len() as u64 + 1).read_to_end(&mut trailer)?;
-    if trailer.len() < expected.len() {
+    input.take(expected_checksum.len() as u64 + 1).read_to_end(&mut trailer)?;
+    if trailer.len() < expected_checksum.len() {
         return Err(ReadError::Io(ErrorKind::UnexpectedEof.into()));
     }
     let source_configuration = restorer.configuration().cloned().ok_or(ReadError::Corrupted)?;
-    if trailer == expected && source_configuration.application != *ours {
-        return Err(ReadError::OtherService { theirs: source_configuration.application, ours: ours.clone() });
+    if trailer == expected_checksum && source_configuration.application != *own_application {
+        return Err(ReadError::OtherService {
+            theirs: source_configuration.application,
+            ours: own_application.clone(),
+        });
     }
     let state = restorer.finish_backup(head.index).map_err(|_| ReadError::Corrupted)?;
-    if trailer != expected || state.revision() != head.revision {
+    if trailer != expected_checksum || state.revision() != head.revision {
         return Err(ReadError::Corrupted);
     }
     Ok(Restored {

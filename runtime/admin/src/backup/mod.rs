@@ -1,5 +1,6 @@
-//! What the backups of all services share: the choice of a member, the copy of its snapshot, and [reading](read) the
-//! [file](iosdb_core::service::backup_file). `iosdb-backup` adds targets, series and archives for the store.
+//! The parts of a backup that are the same for all services: choosing a member, copying its snapshot, and
+//! [reading](read) the [file](iosdb_core::service::backup_file). `iosdb-backup` adds targets, series and archives for
+//! the store.
 
 mod file;
 mod snapshot_copy;
@@ -47,26 +48,30 @@ pub struct Source {
 }
 
 impl Source {
+    /// The member's id and address, for messages.
     pub fn name(&self) -> String {
         format!("{} at {}", self.status.node, self.endpoint)
     }
 
-    /// Waits for a snapshot of all that the member has applied.
+    /// Waits until the member has a snapshot of everything that it had applied when it was polled. Returns the copy,
+    /// from which no block has been read yet, and the header of the backup.
     pub fn begin(&self, access: &Cluster, cluster: ClusterId) -> io::Result<(SnapshotCopy, Head)> {
         let copy = SnapshotCopy::begin(cluster, access.at(&self.endpoint), self.status.applied, access.timeout)?;
         let snapshot = copy.snapshot();
-        // The date orders a series, so it must not depend on this machine's clock.
+        // The backups of a series are ordered by their dates, so the date comes from the cluster and not from this
+        // machine's clock.
         let unix_ns = self.status.time_of_day.0.saturating_mul(1_000_000);
         let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
         Ok((copy, head))
     }
 }
 
-/// Why a copy has ended early.
+/// Why the copy of a snapshot has failed.
 pub enum CopyError<E> {
     /// The source member failed, so the copy can be retried with another one.
     Member(io::Error),
-    /// No retry can help: the user is denied, or the target is unwritable, or a stream with part of a failed copy.
+    /// A retry cannot help: the user lacks permission, the target is not writable, or the target is a stream that has
+    /// already received part of a failed copy.
     Fatal(E),
 }
 
@@ -83,7 +88,7 @@ pub fn not_a_snapshot(_: SnapshotError) -> io::Error {
     io::Error::other("the received data is not a snapshot")
 }
 
-/// Calls `copy` with members that have reached `revision`, until it succeeds.
+/// Calls `copy` for one member after another until it succeeds. Only members that have reached `revision` are used.
 pub fn copy_from_any<T, E: From<NoBackup>>(
     access: &Cluster,
     cluster: ClusterId,
@@ -94,7 +99,8 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
     let deadline = clock.now() + access.timeout;
     let mut errors = MemberErrors::default();
     loop {
-        // The members' own addresses may lead nowhere from here, so they are tried only after the given ones.
+        // The addresses that members advertise may be unreachable from this machine. So they are tried only after a
+        // copy from the given endpoints has failed, or half of the timeout has passed.
         let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < access.timeout;
         for source in sources(access, cluster, revision, tries_all)? {
             match copy(&source) {
@@ -114,18 +120,18 @@ pub fn copy_from_any<T, E: From<NoBackup>>(
     }
 }
 
-/// The members that have reached `revision`. Those that have answered directly come first. Among them the leader comes
-/// last, and the others are sorted by descending applied index.
+/// The members that have reached `revision`, best source first. Members that responded directly come before those whose
+/// report was relayed. Within each group the leader comes last, and the others are sorted by descending applied index.
 fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, NoBackup> {
-    let source = |PolledMember { endpoint, through, response: answer, .. }| {
-        Some(Source { endpoint, is_relayed: through.is_some(), status: answer.ok()?.status })
+    let to_source = |PolledMember { endpoint, through, response, .. }| {
+        Some(Source { endpoint, is_relayed: through.is_some(), status: response.ok()?.status })
     };
     let members = if tries_all { members::query_all(access)? } else { members::query_reachable(access)? };
     let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
-    if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
-        return Err(NoBackup::Denied(why.clone()));
+    if let Some(denial) = denial.filter(|_| members::statuses(&members).next().is_none()) {
+        return Err(NoBackup::Denied(denial.clone()));
     }
-    let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
+    let mut sources: Vec<Source> = members.into_iter().filter_map(to_source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.retain(|source| tries_all || !source.is_relayed);
     sources.sort_by_key(|source| {

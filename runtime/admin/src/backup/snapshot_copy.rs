@@ -61,8 +61,9 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(io::Error::other(MemberError::from_response(other))),
             }
-            let why = "its snapshot makes no progress; the member may be sending an older snapshot to a peer";
-            wait_to_retry(&mut connection, why)?;
+            let timeout_message =
+                "its snapshot makes no progress; the member may be sending an older snapshot to a peer";
+            wait_to_retry(&mut connection, timeout_message)?;
         }
     }
 
@@ -70,8 +71,8 @@ impl SnapshotCopy {
         &self.snapshot
     }
 
-    /// Passes the remaining blocks to `write`. After each, it pauses for as long as the block took, which leaves the
-    /// member half of its time for other clients.
+    /// Passes the remaining blocks to `write`. After each block, it pauses for as long as that block took (at most
+    /// `THROTTLE_MAX`), which leaves the member about half of its time for other clients.
     pub fn for_each_block<E: From<io::Error>>(
         mut self,
         mut write: impl FnMut(&[u8]) -> Result<(), E>,

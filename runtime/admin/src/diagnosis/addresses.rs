@@ -53,16 +53,16 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     Some((description, restart(subject.member).preceded_by(&first_step)))
 }
 
-/// Detects an endpoint that is not a client port, or that does not serve this client.
-pub(super) fn wrong_port(member: &PolledMember, all: &[PolledMember]) -> Option<Diagnosis> {
+/// Detects an endpoint that is not a client port, or that rejects this client because of TLS or permissions.
+pub(super) fn wrong_port(member: &PolledMember, members: &[PolledMember]) -> Option<Diagnosis> {
     let error = member.error()?;
-    if let Some(advice) = access_hint(error) {
-        return Some((error.to_string(), advice.into()));
+    if let Some(hint) = access_hint(error) {
+        return Some((error.to_string(), hint.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next_step = if member.node.is_some() {
-        let mut next_step =
-            start(member, all).preceded_by("if its `client` address is right, stop the process that uses that port");
+        let mut next_step = start(member, members)
+            .preceded_by("if its `client` address is right, stop the process that uses that port");
         next_step.commands.insert(0, find_listener(port));
         next_step
     } else {
@@ -71,7 +71,7 @@ pub(super) fn wrong_port(member: &PolledMember, all: &[PolledMember]) -> Option<
     Some((format!("this is {error}"), next_step))
 }
 
-/// Advice for a member that its peers can reach, although this machine cannot connect to its client port.
+/// The hint for a member that its peers can reach, although this machine cannot connect to its client port.
 pub(super) fn unreachable(member: &PolledMember) -> Hint {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and check the firewalls", member.endpoint);
@@ -105,22 +105,22 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let peers = |report: &'a Report| &report.host.peer_addresses;
     let clients = |report: &'a Report| &report.client_addresses;
     let maps = [("peer", peers(subject.report), peers(other)), ("client", clients(subject.report), clients(other))];
-    let all = maps.into_iter().flat_map(|(key, own_map, common_map)| {
-        own_map.iter().filter_map(move |(node, own)| {
-            let common_address = common_map.get(node).filter(|address| *address != own)?;
-            Some(Difference { key, node: *node, own_address: own, common_address })
+    let differences = maps.into_iter().flat_map(|(key, own_map, common_map)| {
+        own_map.iter().filter_map(move |(node, own_address)| {
+            let common_address = common_map.get(node).filter(|address| *address != own_address)?;
+            Some(Difference { key, node: *node, own_address, common_address })
         })
     });
-    all.collect()
+    differences.collect()
 }
 
 fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let differences = differences(subject);
     let list = |address: fn(&Difference<'_>) -> String| {
-        let all = differences.iter().map(|difference| {
+        let entries = differences.iter().map(|difference| {
             format!("{} = \"{}\" for member {}", difference.key, address(difference), difference.node.0)
         });
-        all.collect::<Vec<_>>().join(", ")
+        entries.collect::<Vec<_>>().join(", ")
     };
     if differences.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! Advice on what to do about a finding of `ios doctor`: a sentence and, if possible, complete shell commands.
+//! Hints on what to do about a diagnostic of `ios doctor`: a sentence and, if possible, complete shell commands.
 
 use super::{LastResort, statuses};
 use crate::{
@@ -12,14 +12,15 @@ use iosdb_core::{
     message::{Quarantine, ReportedRole},
 };
 
-/// `text` and `commands` must be safe. Any step that can lose data belongs in `last_resorts`.
+/// What the operator should do about a problem. `text` and `commands` must be safe. Any step that can lose data belongs
+/// in `last_resorts`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Hint {
     /// A sentence. It introduces the commands, if there are any.
     pub text: String,
     /// Complete shell commands, to be run in this order.
     pub commands: Vec<String>,
-    /// Alternatives to each other, the least harmful first.
+    /// Procedures that can lose data. They are alternatives to each other, and the least harmful comes first.
     pub last_resorts: Vec<LastResort>,
 }
 
@@ -30,7 +31,7 @@ impl<T: Into<String>> From<T> for Hint {
 }
 
 impl Hint {
-    /// A step with commands that run where `member` does.
+    /// A hint whose commands are to be run on the machine of `member`.
     pub fn at(member: &PolledMember, text: &str, commands: impl IntoIterator<Item = String>) -> Self {
         Self::with_commands(format!("{text}{}", member.machine_suffix()), commands)
     }
@@ -44,15 +45,15 @@ impl Hint {
         self
     }
 
-    /// Prepends the step `first` to this advice.
+    /// Prepends the step `first` to the text of this hint.
     pub fn preceded_by(mut self, first: &str) -> Self {
         self.text = format!("{first}, then {}", self.text);
         self
     }
 }
 
-/// Advice to start a stopped member.
-pub fn start(member: &PolledMember, all: &[PolledMember]) -> Hint {
+/// The hint to start a stopped member.
+pub fn start(member: &PolledMember, members: &[PolledMember]) -> Hint {
     match (&member.start, member.node) {
         (Some(start), _) => match (start.manager(), pod_of(&start.startup_options.client)) {
             (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
@@ -62,7 +63,7 @@ pub fn start(member: &PolledMember, all: &[PolledMember]) -> Hint {
             }
             _ => Hint::at(member, "start it again", [start.command()]),
         },
-        (None, Some(_)) if is_embedded(all) => "start its program again, with `restart`".into(),
+        (None, Some(_)) if is_embedded(members) => "start its program again, with `restart`".into(),
         (None, Some(node)) => format!(
             "start it on its machine as before: by its service or container, or as in `ios serve --id {} --config \
              FILE --data DIRECTORY`",
@@ -75,7 +76,7 @@ pub fn start(member: &PolledMember, all: &[PolledMember]) -> Hint {
     }
 }
 
-/// Advice to restart a running member.
+/// The hint to restart a running member.
 pub fn restart(member: &PolledMember) -> Hint {
     let Some(start) = &member.start else { return "restart it".into() };
     let command = match start.manager() {
@@ -86,9 +87,9 @@ pub fn restart(member: &PolledMember) -> Hint {
     Hint::at(member, "restart it", [command])
 }
 
-/// Advice to run `ios` with these arguments. The host of a package and the pod of a chart have an operator's
-/// certificate, so the command runs there.
-pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Hint {
+/// The hint to run `ios` with these arguments. If the member was installed from the package or the Helm chart, the
+/// command runs on its host or in its pod, because an operator's certificate is available there.
+pub fn ios_command(member: &PolledMember, text: &str, arguments: &str) -> Hint {
     match member
         .start
         .as_ref()
@@ -108,22 +109,22 @@ pub fn recover(start: &StartInfo, step: &str) -> String {
     format!("{program} recover {step} {}", quoted(&start.startup_options.data))
 }
 
-/// Whether members answer, and all of them wait for the first start of the others.
-pub fn is_new_cluster(all: &[PolledMember]) -> bool {
-    statuses(all).next().is_some()
-        && statuses(all).all(|status| status.cluster.is_none() && status.role != ReportedRole::Quarantined)
+/// Whether at least one member responds, and all that respond are still waiting for the first start of the others.
+pub fn is_new_cluster(members: &[PolledMember]) -> bool {
+    statuses(members).next().is_some()
+        && statuses(members).all(|status| status.cluster.is_none() && status.role != ReportedRole::Quarantined)
 }
 
-/// Advice to prepare the empty directory of a member of a new cluster.
-fn prepare(member: &PolledMember, all: &[PolledMember]) -> Hint {
+/// The hint to initialize the empty data directory of a member of a new cluster.
+fn prepare(member: &PolledMember, members: &[PolledMember]) -> Hint {
     let id = id_argument(member);
-    if is_embedded(all) {
+    if is_embedded(members) {
         return "if it has never run, start its program like the others: with `bootstrap` or `restore=FILE`".into();
     }
     let text = "if the others were restored from a backup, repeat that `ios restore` for this member; otherwise, if it \
         has never run, format its directory";
     match &member.start {
-        Some(start) if start.manager() == Manager::StatefulSet => operate(member, text, "init"),
+        Some(start) if start.manager() == Manager::StatefulSet => ios_command(member, text, "init"),
         Some(start) if start.manager() == Manager::Systemd && start.startup_options.data == package::DATA => {
             Hint::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
         }
@@ -131,64 +132,67 @@ fn prepare(member: &PolledMember, all: &[PolledMember]) -> Hint {
     }
 }
 
-/// The only way on if a disk is lost while [`is_bootstrap_incomplete`] holds.
+/// The only recovery procedure for a disk that is lost while [`is_bootstrap_incomplete`] holds.
 pub const REBUILD: &str = "if a disk is lost and all remaining members keep the role `bootstrapping`, keep every \
     directory and rebuild the cluster from them, see `ios recover --help`";
 
-/// Whether the members have met, but none that answers has completed the bootstrap. Only the first disks can complete
-/// it, because the cluster id names them.
-pub fn is_bootstrap_incomplete(all: &[PolledMember]) -> bool {
-    statuses(all).any(|status| status.role == ReportedRole::Bootstrapping && status.cluster.is_some())
-        && statuses(all).all(|status| status.view == View::ZERO)
+/// Whether the members have agreed on a cluster id, but no member that responds has completed the bootstrap. Only the
+/// original data directories can complete it, because the cluster id is derived from their ids.
+pub fn is_bootstrap_incomplete(members: &[PolledMember]) -> bool {
+    statuses(members).any(|status| status.role == ReportedRole::Bootstrapping && status.cluster.is_some())
+        && statuses(members).all(|status| status.view == View::ZERO)
 }
 
 fn id_argument(member: &PolledMember) -> String {
     member.node.map_or("ID".to_owned(), |node| node.0.to_string())
 }
 
-/// Adds to `advice` what to do if the member has no data. If all members that respond are still waiting to bootstrap,
-/// the member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
-pub fn or_without_data(mut advice: Hint, member: &PolledMember, all: &[PolledMember]) -> Hint {
-    if !is_new_cluster(all) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
-        return advice.with_last_resort(replace(member, all));
+/// Adds to `hint` what to do if the member has no data. If all members that respond are still waiting to bootstrap, the
+/// member has probably never run, and needs `ios init`. Otherwise its disk has to be replaced.
+pub fn or_without_data(mut hint: Hint, member: &PolledMember, members: &[PolledMember]) -> Hint {
+    if !is_new_cluster(members) || member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+        return hint.with_last_resort(replace(member, members));
     }
-    let Hint { text, commands, .. } = prepare(member, all);
-    if advice.commands.is_empty() {
-        return Hint::with_commands(format!("{}; {text}", advice.text), commands);
+    let Hint { text, commands, .. } = prepare(member, members);
+    if hint.commands.is_empty() {
+        return Hint::with_commands(format!("{}; {text}", hint.text), commands);
     }
-    // The commands of `advice` address a more likely cause, and its text already names the machine.
+    // The commands of `hint` address a more likely cause, so the additional ones only go into its text, in parentheses.
+    // That text already names the machine.
     let text = text.replacen(&member.machine_suffix(), "", 1);
-    advice.text += &format!(" ({})", commands.iter().fold(text, |text, command| format!("{text}: `{command}`")));
-    advice
+    hint.text += &format!(" ({})", commands.iter().fold(text, |text, command| format!("{text}: `{command}`")));
+    hint
 }
 
 /// Restarts a member that has lost its data with an empty directory, and lets it join the cluster. If the bootstrap
 /// is incomplete, there is no cluster to join, and only a recovery helps.
-fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
+fn replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
     let id = id_argument(member);
     if member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
         return "if its data is lost, run `etcdctl member remove` and `etcdctl member add` for it, and start it with an \
             empty directory and --initial-cluster-state=existing"
             .into();
     }
-    if is_bootstrap_incomplete(all) {
+    if is_bootstrap_incomplete(members) {
         return REBUILD.into();
     }
-    let join_options = format!("--join {} --replace", other_endpoint(member, all));
+    let join_options = format!("--join {} --replace", other_endpoint(member, members));
     let text = "if its data is lost, let an empty directory take its place";
     let Some(start) = &member.start else {
-        if is_embedded(all) {
+        if is_embedded(members) {
             return format!("{text}: start it with `join`").into();
         }
         return format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into();
     };
-    // Only a shell can add `--join`, and no process outside a service may use its directory.
+    // `--join` can be added only to a member that is started from a shell. A member under a service manager must be
+    // started by that manager, because no process outside the service may use its directory.
     match start.manager() {
         Manager::Shell => LastResort::at(member, text, [format!("{} {join_options}", start.command())]),
         Manager::Systemd => {
-            let vote = operate(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
+            let replace_command =
+                ios_command(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
             let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
-            LastResort::at(member, &text, [start.startup_options.start.clone(), vote])
+            LastResort::at(member, &text, [start.startup_options.start.clone(), replace_command])
         }
         Manager::StatefulSet | Manager::Container => {
             "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
@@ -196,27 +200,27 @@ fn replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
     }
 }
 
-/// Like [`replace`], for a member that still runs, and whose directory may have files.
-pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> LastResort {
-    let mut last_resort = replace(member, all);
+/// Like [`replace`], for a member that is still running, and whose directory may contain files.
+pub fn stop_and_replace(member: &PolledMember, members: &[PolledMember]) -> LastResort {
+    let mut last_resort = replace(member, members);
     if let Some(StartInfo { startup_options, .. }) = member.start.as_ref().filter(|_| !last_resort.commands.is_empty())
     {
-        let empty =
+        let empty_directory =
             format!("[ ! -e {}/member ] || {}", quoted(&startup_options.data), move_aside(&startup_options.data));
-        last_resort.commands.splice(0..0, [startup_options.stop.clone(), empty]);
+        last_resort.commands.splice(0..0, [startup_options.stop.clone(), empty_directory]);
     }
     last_resort
 }
 
-/// The client address of the member to join, quoted for a shell.
-fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
-    let cause = match member.quarantine() {
+/// The client address of another member through which `member` can join, quoted for a shell.
+fn other_endpoint(member: &PolledMember, members: &[PolledMember]) -> String {
+    let conflicting_endpoint = match member.quarantine() {
         Some(Quarantine::ClusterConflict(other) | Quarantine::TakenOver(other)) => other.addresses.client.as_ref(),
         _ => None,
     };
-    let others = all.iter().filter(|other| {
+    let others = members.iter().filter(|other| {
         other.endpoint != member.endpoint && !other.endpoint.is_empty() && other.quarantine().is_none()
     });
-    let best = others.min_by_key(|other| other.response.is_err()).map(|other| &other.endpoint);
-    cause.or(best).map_or("HOST:PORT".to_owned(), |address| quoted(address))
+    let best_endpoint = others.min_by_key(|other| other.response.is_err()).map(|other| &other.endpoint);
+    conflicting_endpoint.or(best_endpoint).map_or("HOST:PORT".to_owned(), |address| quoted(address))
 }

@@ -1,4 +1,4 @@
-//! Steps that can lose data, or give up a disk for good.
+//! Recovery steps that can lose data, or that permanently give up a data directory.
 //!
 //! In an outage, operators run the first command that they see. So a diagnostic keeps such steps apart from its safe
 //! ones, and every output lists them after the safe steps of *all* diagnostics. Each command is on a line of its own,
@@ -23,14 +23,14 @@ impl<T: Into<String>> From<T> for LastResort {
 }
 
 impl LastResort {
-    /// A procedure whose commands run where `member` does.
+    /// A procedure whose commands are to be run on the machine of `member`.
     pub fn at(member: &PolledMember, text: &str, commands: impl IntoIterator<Item = String>) -> Self {
         Self { text: format!("{text}{}", member.machine_suffix()), commands: commands.into_iter().collect() }
     }
 
     /// Puts a condition or an earlier step in front of the text.
-    pub fn handshake_of(mut self, handshake: &str) -> Self {
-        self.text = format!("{handshake} {}", self.text);
+    pub fn prefixed_with(mut self, prefix: &str) -> Self {
+        self.text = format!("{prefix} {}", self.text);
         self
     }
 }
@@ -55,7 +55,7 @@ const DESTRUCTIVE_STEPS: &[&str] = &[
     "empty volume",
     "empty its directory",
     "ios delete",
-    // The end of the source in `shell_commands::move_aside`.
+    // Matches the command of `shell_commands::move_aside`, whose source path ends like this.
     "/member \"",
 ];
 
@@ -63,10 +63,10 @@ fn is_destructive(step: &str) -> bool {
     DESTRUCTIVE_STEPS.iter().any(|destructive| step.contains(destructive))
 }
 
-/// The first step of `advice` that is destructive, and is either listed as safe or chained to another command.
-pub(super) fn misplaced_step(advice: &Hint) -> Option<&str> {
-    let safe_steps = std::iter::once(&advice.text).chain(&advice.commands).map(String::as_str);
-    let last_resort_commands = advice.last_resorts.iter().flat_map(|last_resort| {
+/// The first step of `hint` that is destructive, and is either listed as safe or chained to another command.
+pub(super) fn misplaced_step(hint: &Hint) -> Option<&str> {
+    let safe_steps = std::iter::once(&hint.text).chain(&hint.commands).map(String::as_str);
+    let last_resort_commands = hint.last_resorts.iter().flat_map(|last_resort| {
         let in_backticks = last_resort.text.split('`').skip(1).step_by(2);
         in_backticks.chain(last_resort.commands.iter().map(String::as_str))
     });
@@ -92,8 +92,8 @@ mod tests {
             last_resort("if it is lost", &["kill 1 && ios recover takeover d"]),
             last_resort("if it is lost, run `etcdctl member remove 1; etcdctl member add a`", &[]),
         ];
-        for advice in misplaced {
-            assert!(misplaced_step(&advice).is_some(), "{advice:?}");
+        for hint in misplaced {
+            assert!(misplaced_step(&hint).is_some(), "{hint:?}");
         }
         assert_eq!(misplaced_step(&last_resort("if it is lost", &["kill 1", "ios recover takeover d"])), None);
     }

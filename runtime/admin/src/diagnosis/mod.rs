@@ -30,12 +30,14 @@ use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.
 const CLOCK_SKEW_MAX: Nanos = Nanos::secs(1);
-/// The name of the finding about a member that does not answer.
+/// The name of the diagnostic for a member that does not respond.
 pub const MEMBER_DOWN: &str = "member-down";
 
+/// A problem that `ios doctor` has found, and what to do about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnostic {
-    /// The name of the finding. The matching alert and the section in `docs/operations/runbook.md` are named after it.
+    /// The name of the diagnostic. The matching alert and the section in `docs/operations/runbook.md` are named after
+    /// it.
     pub name: &'static str,
     /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
@@ -52,15 +54,15 @@ pub struct Diagnostic {
 }
 
 impl Diagnostic {
-    /// A current problem. In a debug build, this panics if `advice` presents a destructive step as safe, or chains it
-    /// to another. So every test that provokes a diagnostic also checks its steps.
-    pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, advice: Hint) -> Self {
-        debug_assert_eq!(last_resort::misplaced_step(&advice), None, "{name} must offer this step as a last resort");
-        let Hint { text: next_step, commands, last_resorts } = advice;
+    /// A current problem. In a debug build, this panics if `hint` presents a destructive step as safe, or chains it to
+    /// another command. So every test that provokes a diagnostic also checks its steps.
+    pub(crate) fn new(name: &'static str, member: Option<usize>, description: String, hint: Hint) -> Self {
+        debug_assert_eq!(last_resort::misplaced_step(&hint), None, "{name} must offer this step as a last resort");
+        let Hint { text: next_step, commands, last_resorts } = hint;
         Self { name, member, is_current: true, description, next_step, commands, last_resorts }
     }
 
-    /// Marks the finding as a warning about a possible future problem.
+    /// Marks the diagnostic as a warning about a possible future problem.
     pub(crate) fn into_warning(self) -> Self {
         Self { is_current: false, ..self }
     }
@@ -72,7 +74,7 @@ impl Diagnostic {
 }
 
 /// Conditions of the whole cluster, which all members report alike.
-const SHARED: [&Condition; 5] = [
+const CLUSTER_WIDE_CONDITIONS: [&Condition; 5] = [
     &conditions::FOREIGN_MEMBER,
     &conditions::QUOTA_EXCEEDED,
     &conditions::QUOTA_NEARLY_FULL,
@@ -80,11 +82,11 @@ const SHARED: [&Condition; 5] = [
     &conditions::BACKUP_OVERDUE,
 ];
 
-/// Turns the findings of several members about their replicated state into one about the cluster.
+/// If several members report the same cluster-wide condition, merges their diagnostics into one about the cluster.
 pub fn merge_shared(diagnostics: impl IntoIterator<Item = Diagnostic>) -> Vec<Diagnostic> {
     let mut merged: Vec<Diagnostic> = Vec::new();
     for diagnostic in diagnostics {
-        let is_shared = SHARED.iter().any(|condition| condition.name == diagnostic.name);
+        let is_shared = CLUSTER_WIDE_CONDITIONS.iter().any(|condition| condition.name == diagnostic.name);
         match merged.iter_mut().find(|earlier| is_shared && earlier.name == diagnostic.name) {
             Some(earlier) => earlier.member = None,
             None => merged.push(diagnostic),
@@ -99,11 +101,11 @@ type Diagnosis = (String, Hint);
 enum Check {
     /// A condition that the member detects locally, and its remedy.
     Local(&'static Condition, fn(&Subject<'_>) -> Hint),
-    /// A finding that also depends on the reports of other members: its name, and the function that checks for it.
+    /// A diagnostic that also depends on the reports of other members: its name, and the function that checks for it.
     CrossMember(&'static str, fn(&Subject<'_>) -> Option<Diagnosis>),
 }
 
-/// The member being examined, together with the list of all members. Only members that have answered are examined.
+/// The member being examined, together with the list of all members. Only members that have responded are examined.
 struct Subject<'a> {
     position: usize,
     member: &'a PolledMember,
@@ -128,7 +130,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     Local(&conditions::DISK_PERMISSION_DENIED, remedies::disk_permission_denied),
     Local(&conditions::DISK_STALLED, remedies::disk_stalled),
     Local(&conditions::OUT_OF_RESOURCES, remedies::out_of_resources),
-    Local(&conditions::REFUSED, quarantine::refused),
+    Local(&conditions::REFUSED, quarantine::link_rejected),
     Local(&conditions::BOOTSTRAPPING, remedies::bootstrapping),
     Local(&conditions::LEARNER, remedies::learner),
     Local(&conditions::NO_LEADER, remedies::no_leader),
@@ -178,8 +180,8 @@ const INDEPENDENT_CHECKS: &[Check] = &[
 pub fn diagnose(members: &[PolledMember]) -> Vec<Diagnostic> {
     let mut diagnostics = Vec::new();
     for (position, member) in members.iter().enumerate() {
-        let mut add = |name, is_current, (description, advice): Diagnosis| {
-            diagnostics.push(Diagnostic { is_current, ..Diagnostic::new(name, Some(position), description, advice) });
+        let mut add = |name, is_current, (description, hint): Diagnosis| {
+            diagnostics.push(Diagnostic { is_current, ..Diagnostic::new(name, Some(position), description, hint) });
         };
         let report = match &member.response {
             Ok(report) => report,
@@ -222,11 +224,12 @@ fn problem(description: impl Into<String>, next_step: impl Into<Hint>) -> Option
 }
 
 impl Subject<'_> {
-    /// The reports of all other members, whichever cluster they belong to, with their positions in `members`.
+    /// The reports of all other members that are not quarantined, whichever cluster they belong to, with their
+    /// positions in `members`.
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
-        let answered =
+        let reports =
             self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.response.as_ref().ok()?)));
-        answered.filter(|(index, other)| *index != self.position && other.quarantine.is_none())
+        reports.filter(|(index, other)| *index != self.position && other.quarantine.is_none())
     }
 
     /// The reports of the other members in this member's cluster.
@@ -276,78 +279,78 @@ impl Subject<'_> {
 
 // ---- Current problems.
 
-fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -> Diagnosis {
-    if let Some(problem) = addresses::wrong_port(member, all) {
+fn unresponsive(member: &PolledMember, error: &NoReport, members: &[PolledMember]) -> Diagnosis {
+    if let Some(problem) = addresses::wrong_port(member, members) {
         return problem;
     }
     if member.waits_without_data() {
-        return ("it runs, but its data directory is empty".to_owned(), without_data(member, all));
+        return ("it runs, but its data directory is empty".to_owned(), without_data(member, members));
     }
     if matches!(error, NoReport::Failed(MemberError::Refused(Rejection::NotReady))) {
-        let advice = "wait until the member has read its data; if this persists, its log says what it is waiting for";
-        return ("it is still starting".to_owned(), advice.into());
+        let hint = "wait until the member has read its data; if this persists, its log says what it is waiting for";
+        return ("it is still starting".to_owned(), hint.into());
     }
-    let is_reachable_by_peers = |node| statuses(all).any(|status| status.reachable.contains(node));
+    let is_reachable_by_peers = |node| statuses(members).any(|status| status.reachable.contains(node));
     if member.node.as_ref().is_some_and(is_reachable_by_peers) {
         let description = format!("it runs, but does not answer from here ({error})");
         if !member.is_connected {
             return (description, addresses::unreachable(member));
         }
-        let mut advice = restart(member);
-        // A hung process might never handle SIGTERM, so the advice uses SIGKILL. A service manager escalates to SIGKILL
+        let mut hint = restart(member);
+        // A hung process might never handle SIGTERM, so the hint uses SIGKILL. A service manager escalates to SIGKILL
         // automatically.
-        for command in &mut advice.commands {
+        for command in &mut hint.commands {
             if let Some(rest) = command.strip_prefix("kill ") {
                 *command = format!("kill -9 {rest}");
             }
         }
-        advice.text =
-            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", advice.text);
-        return (description, advice);
+        hint.text =
+            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", hint.text);
+        return (description, hint);
     }
     if let Some(start_info) = member.start.as_ref().filter(|start| start.is_blank) {
         let description =
             format!("it does not run, and its data directory {} is missing or empty", start_info.startup_options.data);
         let first_step = "if the directory was moved or its disk is not mounted, put it back and start the member";
-        return (description, or_without_data(first_step.into(), member, all));
+        return (description, or_without_data(first_step.into(), member, members));
     }
 
     if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
-        let advice = Hint::from("keep its directory: a recovery has begun there")
+        let hint = Hint::from("keep its directory: a recovery has begun there")
             .with_last_resort("go on with the recovery: see `ios recover build --help`");
-        return ("it never starts again, because its disk is sealed".to_owned(), advice);
+        return ("it never starts again, because its disk is sealed".to_owned(), hint);
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
-        let mut advice = start(member, all).preceded_by("find that process and stop it");
-        advice.commands.insert(0, find_listener(port));
-        return (description, advice);
+        let mut hint = start(member, members).preceded_by("find that process and stop it");
+        hint.commands.insert(0, find_listener(port));
+        return (description, hint);
     }
-    let mut advice = start(member, all);
+    let mut hint = start(member, members);
     if let Some((systemctl, unit)) = member.start.as_ref().and_then(StartInfo::service) {
         let journalctl = systemctl.replace("systemctl", "journalctl");
-        advice.text += &format!(" (if that does not help, `{journalctl} -u {unit} -n 20` says what to do)");
-        advice = advice.with_last_resort("if its machine is lost, set up another as before, with an empty directory");
-    } else if statuses(all).next().is_none() {
-        // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
-        // would have no cluster to join.
-    } else if all.iter().any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
-        advice.text +=
+        hint.text += &format!(" (if that does not help, `{journalctl} -u {unit} -n 20` says what to do)");
+        hint = hint.with_last_resort("if its machine is lost, set up another as before, with an empty directory");
+    } else if statuses(members).next().is_none() {
+        // No member responds, so nothing more is known. The hint does not mention a lost disk, because a new disk would
+        // have no cluster to join.
+    } else if members.iter().any(|other| other.response.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
+        hint.text +=
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
-        // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
-        advice = or_without_data(advice, member, all);
+        // The member's data directory cannot be inspected from here, so the hint also covers a lost disk.
+        hint = or_without_data(hint, member, members);
     }
-    (format!("it does not answer ({error})"), advice)
+    (format!("it does not answer ({error})"), hint)
 }
 
-fn without_data(member: &PolledMember, all: &[PolledMember]) -> Hint {
+fn without_data(member: &PolledMember, members: &[PolledMember]) -> Hint {
     let mount = "if its disk is not mounted, mount it and restart the member";
-    if is_new_cluster(all) || is_bootstrap_incomplete(all) {
-        return or_without_data(mount.into(), member, all);
+    if is_new_cluster(members) || is_bootstrap_incomplete(members) {
+        return or_without_data(mount.into(), member, members);
     }
-    let joining = match leader(all) {
+    let joining = match leader(members) {
         Some(_) => "within seconds, or its log says why not: with authentication, it needs a user",
         None => "once the other members have a leader",
     };
@@ -361,25 +364,26 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let description = format!("it belongs to another cluster than {}", other.status.node);
     // The examined member may be listening at an address that the other cluster has assigned to one of its own members.
     // If so, the report `other` has the command that starts that member.
-    let expected_launch = other
+    let expected_options = other
         .member_startup_options
         .get(&subject.status.node)
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
-    match (expected_launch, &subject.member.start) {
-        // A restart would bring the same data back.
-        (Some(expected), Some(own))
-            if expected.start == own.startup_options.start || own.startup_options.stop.is_empty() =>
+    match (expected_options, &subject.member.start) {
+        // The member already runs with the expected command, or has no stop command. A restart would only start it on
+        // the same data again.
+        (Some(expected), Some(own_start))
+            if expected.start == own_start.startup_options.start || own_start.startup_options.stop.is_empty() =>
         {
             let file = subject.config_file();
             let text = format!("make {file} equal to that of {}, and put its own directory back", other.status.node);
             problem(description, Hint::from(text).with_last_resort(stop_and_replace(subject.member, subject.members)))
         }
-        (Some(expected_launch), Some(own_start)) => {
+        (Some(expected_options), Some(own_start)) => {
             let text = format!(
                 "stop it, and start the member that should listen at this address{}",
                 subject.member.machine_suffix()
             );
-            let command = format!("{} && {}", own_start.startup_options.stop, expected_launch.start);
+            let command = format!("{} && {}", own_start.startup_options.stop, expected_options.start);
             problem(description, Hint::with_commands(text, [command]))
         }
         _ => problem(description, "pass only endpoints of one cluster to --endpoints"),
@@ -403,7 +407,8 @@ fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let Status { applied, state_hash, .. } = subject.status;
     let comparable = subject.others().map(|other| &other.status).filter(|other| other.applied == *applied);
     let (agreeing, differing): (Vec<&Status>, _) = comparable.partition(|other| other.state_hash == *state_hash);
-    // If most members agree, only the others are to blame.
+    // The examined member is reported only if its hash is not shared by a majority of the members at this index.
+    // Otherwise the diagnostic goes to the members that differ.
     let diverged = differing.first().filter(|_| agreeing.len() < differing.len())?;
     let description = format!("its data differs from that of {} at index {applied}", diverged.node);
     problem(description, "keep copies of both data directories: each may hold writes that the other lacks")
@@ -433,8 +438,8 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // Peers that get their own finding are not reported here: those that do not answer, cannot write, have no vote, or
-    // belong to another cluster.
+    // Peers that get their own diagnostic are not reported here: those that do not respond, cannot write, have no vote,
+    // or belong to another cluster.
     let has_own_diagnostic = |other: &PolledMember| {
         other.response.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster

@@ -1,4 +1,4 @@
-//! The way back for a member that runs, but may not take part in its cluster.
+//! Recovery procedures for a member that is running, but may not take part in its cluster.
 
 use super::{
     LastResort, Subject,
@@ -43,7 +43,7 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
                 other.revision
             );
             Hint::from(text)
-                .with_last_resort(join(subject, other).handshake_of(&abandon_own))
+                .with_last_resort(join(subject, other).prefixed_with(&abandon_own))
                 .with_last_resort(resume(&abandon_older))
         }
         Quarantine::TakenOver(other) => {
@@ -52,7 +52,7 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
                  have writes that the new cluster lacks: {SAVE_WRITES}"
             );
             Hint::from(text)
-                .with_last_resort(join(subject, other).handshake_of("to continue with the new cluster,"))
+                .with_last_resort(join(subject, other).prefixed_with("to continue with the new cluster,"))
                 .with_last_resort(resume(
                     "only to abandon the new cluster with its writes, stop that cluster, and resume this member",
                 ))
@@ -60,7 +60,7 @@ pub(super) fn recovery_procedure(subject: &Subject<'_>) -> Hint {
     }
 }
 
-/// Makes the member a member of the cluster of `other`, with a new disk.
+/// The procedure by which the examined member joins the cluster of `other` with an empty data directory.
 fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     let member = subject.member;
     let id = subject.status.node;
@@ -69,16 +69,19 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     if start.has_etcd_flags() {
         return join_with_flags(member, start, other, &subject.report.addresses);
     }
-    if old_id(other).is_some() {
+    if expected_member_id(other).is_some() {
         return stop_and_replace(member, subject.members);
     }
     let endpoint = quoted(other.addresses.client.as_deref().unwrap_or("HOST:PORT"));
-    let Report { draft, zones, .. } = subject.report;
-    let role = draft.as_ref().and_then(|old| role_after_takeover(old, other.node, id, |id| zones.get(&id)));
-    let place = role.map(|role| format!(" --role {role}")).unwrap_or_default()
+    let Report { draft: spec, zones, .. } = subject.report;
+    let role = spec.as_ref().and_then(|old_spec| role_after_takeover(old_spec, other.node, id, |id| zones.get(&id)));
+    let placement_flags = role.map(|role| format!(" --role {role}")).unwrap_or_default()
         + &zones.get(&id).map(|zone| format!(" --zone {zone}")).unwrap_or_default();
-    let reserve =
-        format!("ios member reserve {} --peer {} --promote{place} --endpoints {endpoint}", id.0, quoted(peer));
+    let reserve = format!(
+        "ios member reserve {} --peer {} --promote{placement_flags} --endpoints {endpoint}",
+        id.0,
+        quoted(peer)
+    );
     let restart = match start.manager() {
         Manager::Shell => format!("{} --join {endpoint}", start.command()),
         Manager::Systemd => start.command(),
@@ -93,49 +96,57 @@ fn join(subject: &Subject<'_>, other: &Handshake) -> LastResort {
     )
 }
 
-/// The member that the cluster of `other` has at this address. One that a takeover has left behind has no disk.
-fn old_id(other: &Handshake) -> Option<NodeId> {
+/// The id of the member that the cluster of `other` expects at this address. A member that a takeover has left behind
+/// has no data directory id in that cluster, and yields `None`.
+fn expected_member_id(other: &Handshake) -> Option<NodeId> {
     other.expected.as_ref().filter(|(_, disk, _)| *disk != DataDirectoryId(0)).map(|(id, ..)| *id)
 }
 
-/// Whether another cluster with the same past takes writes.
+/// Whether there is a split brain: another cluster that shares this cluster's history has a leader, and so accepts
+/// writes.
 pub(super) fn is_split(report: &Report) -> bool {
     report
         .foreign_members
         .iter()
-        .any(|(it, other)| matches!(it, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
+        .any(|(relation, other)| matches!(relation, Relation::Ancestor | Relation::Rival) && other.leader.is_some())
 }
 
-fn join_with_flags(member: &PolledMember, start: &StartInfo, other: &Handshake, own: &Addresses) -> LastResort {
+fn join_with_flags(
+    member: &PolledMember,
+    start: &StartInfo,
+    other: &Handshake,
+    own_addresses: &Addresses,
+) -> LastResort {
     let etcdctl =
         format!("etcdctl --endpoints={}", quoted(other.addresses.client_urls.first().map_or("URL", String::as_str)));
-    let remove = old_id(other).map(|id| format!("{etcdctl} member remove {:x}", iosdb_server::member_id(id)));
-    let name = quoted(own.name.as_deref().unwrap_or("NAME"));
-    let urls = quoted(&own.peer_urls.join(","));
+    let remove =
+        expected_member_id(other).map(|id| format!("{etcdctl} member remove {:x}", iosdb_server::member_id(id)));
+    let name = quoted(own_addresses.name.as_deref().unwrap_or("NAME"));
+    let urls = quoted(&own_addresses.peer_urls.join(","));
     let add = format!("{etcdctl} member add {name} --peer-urls={urls}");
-    let empty = match member.quarantine() {
+    let move_step = match member.quarantine() {
         Some(Quarantine::ClusterConflict(_)) => String::new(),
         _ => format!(" run `{}`,", move_aside(&start.startup_options.data)),
     };
     let text = format!(
         "check with `etcdctl member list` that the endpoint and the id below are still right, and announce it with the \
-         following commands. Then stop this member,{empty} and start it with the --initial-cluster that was printed \
-         and --initial-cluster-state=existing"
+         following commands. Then stop this member,{move_step} and start it with the --initial-cluster that was \
+         printed and --initial-cluster-state=existing"
     );
     LastResort { text, commands: remove.into_iter().chain([add]).collect() }
 }
 
 pub(super) fn forked(subject: &Subject<'_>) -> Hint {
     if leader(subject.members).is_some() {
-        let first =
+        let first_step =
             format!("stop all members with this finding, because a new disk could copy their log ({SAVE_WRITES})");
-        return Hint::from(first).with_last_resort(stop_and_replace(subject.member, subject.members));
+        return Hint::from(first_step).with_last_resort(stop_and_replace(subject.member, subject.members));
     }
     Hint::from(format!("a member has run on an old copy of its disk. Keep all directories; {SAVE_WRITES}"))
         .with_last_resort("choose one side of the fork, and take over on one of its members")
 }
 
-pub(super) fn refused(subject: &Subject<'_>) -> Hint {
+pub(super) fn link_rejected(subject: &Subject<'_>) -> Hint {
     let has_flags = subject.member.start.as_ref().is_some_and(StartInfo::has_etcd_flags);
     let (settings, join) =
         if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
@@ -170,8 +181,11 @@ pub(super) fn refused(subject: &Subject<'_>) -> Hint {
 }
 
 pub(super) fn foreign_member(subject: &Subject<'_>) -> Hint {
-    let is_related =
-        subject.report.foreign_members.iter().any(|(it, _)| matches!(it, Relation::Ancestor | Relation::Rival));
+    let is_related = subject
+        .report
+        .foreign_members
+        .iter()
+        .any(|(relation, _)| matches!(relation, Relation::Ancestor | Relation::Rival));
     let text = match is_related {
         true => {
             "keep clients away from it, and stop it: its writes never reach this cluster. Its log says how to \

@@ -1,8 +1,8 @@
-//! Advice to the operator for each of the [conditions](iosdb_server::conditions) that a member detects locally.
+//! Hints for the operator, one for each of the [conditions](iosdb_server::conditions) that a member detects locally.
 
 use super::{
     LastResort, Subject,
-    hint::{Hint, REBUILD, is_bootstrap_incomplete, operate, restart, stop_and_replace},
+    hint::{Hint, REBUILD, ios_command, is_bootstrap_incomplete, restart, stop_and_replace},
 };
 use crate::{access::RENEWAL_HINT, members::leader_of, package, serve_command::Manager};
 use iosdb_config::shell_commands::quoted;
@@ -42,7 +42,8 @@ pub(super) fn disk_read_only(subject: &Subject<'_>) -> Hint {
     let data = subject.data_directory();
     let mount = format!("find the reason in the system's log (`dmesg`), and mount the disk of {data} writable");
     match subject.member.manager() {
-        // Services and containers have their own mounts, which stay read-only.
+        // A service or a container has its own mounts, which stay read-only until it is restarted. A member that was
+        // started from a shell needs no restart.
         Some(Manager::Shell) | None => format!("{mount}: {RECOVERS}").into(),
         Some(_) => restart(subject.member).preceded_by(&mount),
     }
@@ -76,11 +77,12 @@ pub(super) fn for_tests(_: &Subject<'_>) -> Hint {
     "keep no real data in it; for that, bootstrap a cluster without IOS_FAULTS or --faults".to_owned().into()
 }
 
+/// The hint to make `change` to the way in which the member is started, and then to restart it.
 fn restart_changed(subject: &Subject<'_>, change: &str) -> Hint {
-    let mut advice = restart(subject.member).preceded_by(change);
-    // Otherwise systemd would start the unit as it was before the change.
-    advice.commands.splice(0..0, subject.service().map(|(systemctl, _)| format!("{systemctl} daemon-reload")));
-    advice
+    let mut hint = restart(subject.member).preceded_by(change);
+    // Without a reload, systemd would start the unit as it was before the change.
+    hint.commands.splice(0..0, subject.service().map(|(systemctl, _)| format!("{systemctl} daemon-reload")));
+    hint
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Hint {
@@ -112,21 +114,22 @@ pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Hint {
 // ---- Consensus.
 
 pub(super) fn bootstrapping(subject: &Subject<'_>) -> Hint {
-    let advice = Hint::from("start the missing members; if they run, check their `peer` addresses and the network");
-    if is_bootstrap_incomplete(subject.members) { advice.with_last_resort(REBUILD) } else { advice }
+    let hint = Hint::from("start the missing members; if they run, check their `peer` addresses and the network");
+    if is_bootstrap_incomplete(subject.members) { hint.with_last_resort(REBUILD) } else { hint }
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Hint {
     // Only a leader can make the member a voter.
     if subject.status.leader.is_none() {
-        // With TLS, a cluster gives no link to a host that it does not expect.
+        // With TLS, a cluster rejects connections from a host that it does not expect. So the member may see no leader
+        // only because it has not been announced yet.
         let id = subject.status.node;
         let leader = crate::members::leader(subject.members);
         let leader = leader.filter(|leader| leader.status().is_some_and(|status| !status.members.contains(&id)));
         let Some((leader, peer)) = leader.zip(subject.report.addresses.peer.as_ref()) else {
             return no_leader(subject);
         };
-        return operate(
+        return ios_command(
             leader,
             "announce it as a new member",
             &format!("member reserve {} --peer {} --promote", id.0, quoted(peer)),
@@ -137,12 +140,12 @@ pub(super) fn learner(subject: &Subject<'_>) -> Hint {
         let text = "a removed member stops automatically; if it is a new member, add it";
         let voters = subject.status.members.iter().filter(|id| !crate::members::is_reader(subject.members, **id));
         let force = if voters.count() == 1 { " --force" } else { "" };
-        return operate(subject.member, text, &format!("member add {id}{force}"));
+        return ios_command(subject.member, text, &format!("member add {id}{force}"));
     }
     let wait = "if its old disk still exists, start the member with that. Otherwise wait: if it was started as a \
         replacement, or with `replace = \"auto\"`, it becomes a voter automatically, and its log says when";
     let text = "if the old disk is lost for good, make it a voter now";
-    let Hint { text, commands, .. } = operate(subject.member, text, &format!("member replace {id} --timeout 10m"));
+    let Hint { text, commands, .. } = ios_command(subject.member, text, &format!("member replace {id} --timeout 10m"));
     Hint::from(wait).with_last_resort(LastResort { text, commands })
 }
 
@@ -153,8 +156,8 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Hint {
     let has_new_disk =
         |node| reports().any(|report| report.status.node == node && report.status.role == ReportedRole::Learner);
     let are_all_linked = reports().flat_map(|report| unreachable_peers(&report.status)).all(has_new_disk);
-    // A member that hangs keeps its links.
-    let advice = if !are_all_linked || subject.members.iter().any(|member| member.response.is_err()) {
+    // A hung member keeps its connections open, so members that do not respond are checked for separately.
+    let text = if !are_all_linked || subject.members.iter().any(|member| member.response.is_err()) {
         "start the stopped members, because a leader needs a quorum; if they run, check the network between them"
     } else if reports().any(has_failing_disk) {
         "solve the problems of the disks first, because a leader needs a quorum of working disks"
@@ -170,7 +173,7 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Hint {
         "an election may be under way: run this command again in a few seconds. If this lasts, messages between the \
          members are lost: check the network, and any proxy between them"
     };
-    advice.into()
+    text.into()
 }
 
 pub(super) fn repairing(subject: &Subject<'_>) -> Hint {
@@ -201,7 +204,7 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Hint {
          (with --peer, if that address has changed too)",
         subject.config_file()
     );
-    operate(subject.member, &text, &format!("member move {} --client {}", node.0, quoted(configured)))
+    ios_command(subject.member, &text, &format!("member move {} --client {}", node.0, quoted(configured)))
 }
 
 // ---- Limits.
@@ -230,7 +233,7 @@ pub(super) fn smallest_member(subject: &Subject<'_>) -> Hint {
 }
 
 pub(super) fn alarm(subject: &Subject<'_>) -> Hint {
-    operate(subject.member, "once the cause is fixed, clear the alarm", "cluster disarm")
+    ios_command(subject.member, "once the cause is fixed, clear the alarm", "cluster disarm")
 }
 
 pub(super) fn overloaded(_: &Subject<'_>) -> Hint {
@@ -267,8 +270,12 @@ pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Hint {
 pub(super) fn file_limit_low(subject: &Subject<'_>) -> Hint {
     let needed = subject.report.host.files.used;
     let file = subject.config_file();
-    let how = subject.service().map_or("`ulimit -Hn`".to_owned(), |(_, unit)| format!("LimitNOFILE of {unit}"));
-    restart_changed(subject, &format!("raise the hard limit to {needed} ({how}), or lower `clients_max` in {file}"))
+    let limit_setting =
+        subject.service().map_or("`ulimit -Hn`".to_owned(), |(_, unit)| format!("LimitNOFILE of {unit}"));
+    restart_changed(
+        subject,
+        &format!("raise the hard limit to {needed} ({limit_setting}), or lower `clients_max` in {file}"),
+    )
 }
 
 pub(super) fn certificate(subject: &Subject<'_>) -> Hint {

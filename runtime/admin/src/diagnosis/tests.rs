@@ -1,4 +1,4 @@
-//! Tests that each check detects its problem, and that a healthy cluster has no findings.
+//! Tests that each check detects its problem, and that a healthy cluster has no diagnostics.
 
 use super::*;
 use crate::{
@@ -10,7 +10,7 @@ use iosdb_core::{
     message::{Handshake, LastBackup, LinkRejection, Quarantine, StartupOptions, Utilization},
 };
 
-/// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
+/// Changes the report of the second member, and returns the diagnostics about that member as `(is_current, text)`.
 fn diagnostics_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
     diagnostics_for(&[member(0, |_| ()), member(1, change)])
 }
@@ -25,18 +25,21 @@ fn diagnostics_for(members: &[PolledMember]) -> Vec<(bool, String)> {
         .collect()
 }
 
-/// The safe steps of a finding, and then its last resorts, in one line.
+/// The safe steps of a diagnostic, and then its last resorts, in one line.
 fn all_steps(diagnostic: &Diagnostic) -> String {
     let step = |text: &str, commands: &[String]| match commands {
         [] => text.to_owned(),
         _ => format!("{text}: {}", commands.join("; ")),
     };
-    let last_resorts = diagnostic.last_resorts().iter().map(|last| format!(" | {}", step(&last.text, &last.commands)));
+    let last_resorts = diagnostic
+        .last_resorts()
+        .iter()
+        .map(|last_resort| format!(" | {}", step(&last_resort.text, &last_resort.commands)));
     step(&diagnostic.next_step, &diagnostic.commands) + &last_resorts.collect::<String>()
 }
 
-/// Checks that `change` causes exactly one finding, whose text contains `expected`. `is_current` is true for a current
-/// problem, and false for a warning.
+/// Checks that `change` causes exactly one diagnostic, whose text contains `expected`. `is_current` is true for a
+/// current problem, and false for a warning.
 #[track_caller]
 fn check(is_current: bool, expected: &str, change: impl FnOnce(&mut Report)) {
     let diagnostics = diagnostics_after_change(change);
@@ -142,10 +145,10 @@ fn troubled_reports() -> Vec<Report> {
         add(&|report| report.quarantine = Some(Quarantine::ClusterConflict(other.clone())));
         add(&|report| report.quarantine = Some(Quarantine::TakenOver(other.clone())));
     }
-    for why in
+    for rejection in
         [LinkRejection::Version, LinkRejection::Outdated(2), LinkRejection::Genesis, LinkRejection::Taken(Epoch(1))]
     {
-        add(&|report| report.rejection = Some((NodeId(0), why)));
+        add(&|report| report.rejection = Some((NodeId(0), rejection)));
     }
     add(&|report| report.quarantine = Some(Quarantine::Forked));
     add(&|report| report.status.role = ReportedRole::Learner);
@@ -166,14 +169,14 @@ const CLUSTER_STATES: [fn(&mut Status); 4] = [
     |status| *status = Status { role: ReportedRole::Bootstrapping, leader: None, cluster: None, ..status.clone() },
 ];
 
-/// Runs every check of the two tables, so a new one is covered without a change here.
+/// Runs every check in `ROOT_CAUSE_CHECKS` and `INDEPENDENT_CHECKS`, so a new check is covered without a change here.
 #[test]
 fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
     let mut last_resort_count = 0;
-    let mut check_hint = |name: &str, advice: Hint| {
-        assert_eq!(last_resort::misplaced_step(&advice), None, "{name}");
-        assert!(!advice.text.is_empty(), "{name} has no safe step");
-        last_resort_count += advice.last_resorts.len();
+    let mut check_hint = |name: &str, hint: Hint| {
+        assert_eq!(last_resort::misplaced_step(&hint), None, "{name}");
+        assert!(!hint.text.is_empty(), "{name} has no safe step");
+        last_resort_count += hint.last_resorts.len();
     };
     for start in all_starts() {
         for set_state in CLUSTER_STATES {
@@ -182,8 +185,10 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
             member_startup_options.extend(start.iter().map(|start| (NodeId(1), start.startup_options.clone())));
             for mut report in troubled_reports() {
                 set_state(&mut report.status);
-                let troubled = PolledMember { start: start.clone(), ..member(1, |own| *own = report.clone()) };
-                let members = [member(0, |own| *own = other.response.as_ref().unwrap().clone()), troubled];
+                let troubled =
+                    PolledMember { start: start.clone(), ..member(1, |own_report| *own_report = report.clone()) };
+                let members =
+                    [member(0, |own_report| *own_report = other.response.as_ref().unwrap().clone()), troubled];
                 let subject = Subject {
                     position: 1,
                     member: &members[1],
@@ -192,14 +197,16 @@ fn no_diagnostic_lists_a_destructive_step_as_safe_or_chains_it() {
                     members: &members,
                 };
                 for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS) {
-                    let advice = match check {
+                    let hint = match check {
                         Local(_, remedy) => Some(remedy(&subject)),
-                        CrossMember(_, diagnose) => diagnose(&subject).map(|(_, advice)| advice),
+                        CrossMember(_, diagnose) => diagnose(&subject).map(|(_, hint)| hint),
                     };
-                    advice.into_iter().for_each(|advice| check_hint(check.name(), advice));
+                    hint.into_iter().for_each(|hint| check_hint(check.name(), hint));
                 }
                 let takeover = crate::lost_quorum::takeover(&members[1..]);
-                takeover.into_iter().for_each(|it| check_hint("takeover", Hint::from("wait").with_last_resort(it)));
+                takeover
+                    .into_iter()
+                    .for_each(|last_resort| check_hint("takeover", Hint::from("wait").with_last_resort(last_resort)));
             }
             other.response.as_mut().unwrap().status.reachable = vec![NodeId(0)];
             let members = [other, PolledMember { start: start.clone(), ..silent(1) }];
@@ -224,8 +231,8 @@ fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_hint_for_ios_serve() {
         let client = "ios-1.ios-members.db.svc:8080".into();
         let startup_options = StartupOptions { start, config, client, ..StartupOptions::default() };
         members[1].start = Some(StartInfo { startup_options, is_local: false, is_blank: false });
-        let advice = diagnostics_for(&members).remove(0).1;
-        assert!(advice.contains(expected) && !advice.contains("ios serve") && !advice.contains("--join"), "{advice}");
+        let hint = diagnostics_for(&members).remove(0).1;
+        assert!(hint.contains(expected) && !hint.contains("ios serve") && !hint.contains("--join"), "{hint}");
     }
 }
 
@@ -287,8 +294,8 @@ fn a_new_disk_without_a_leader_points_to_recovery_and_not_to_the_network() {
         report.status.leader = None;
         report.status.role = ReportedRole::Learner;
     });
-    let advice: Vec<_> = diagnose(&[voter, new_disk]).iter().map(all_steps).collect();
-    assert!(advice.len() == 2 && advice.iter().all(|advice| advice.contains("ios recover")), "{advice:?}");
+    let hints: Vec<_> = diagnose(&[voter, new_disk]).iter().map(all_steps).collect();
+    assert!(hints.len() == 2 && hints.iter().all(|hint| hint.contains("ios recover")), "{hints:?}");
 }
 
 #[test]
@@ -332,9 +339,9 @@ fn a_read_only_disk_is_repaired_before_a_recovery_is_advised() {
         report.lag = None;
         report.status.leader = None;
     });
-    let advice: Vec<_> = diagnose(&[read_only, corrupted]).iter().map(all_steps).collect();
-    let mentions = |text| advice.iter().any(|advice| advice.contains(text));
-    assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{advice:?}");
+    let hints: Vec<_> = diagnose(&[read_only, corrupted]).iter().map(all_steps).collect();
+    let mentions = |text| hints.iter().any(|hint| hint.contains(text));
+    assert!(mentions("problems of the disks first") && !mentions("ios recover"), "{hints:?}");
 }
 
 #[test]
@@ -353,8 +360,8 @@ fn hint_for_storage_faults_says_whether_recovery_is_automatic() {
     check(true, "no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
     check(true, "let an empty directory take its place", gone);
-    let all = diagnose(&[member(0, gone), member(1, gone)]);
-    assert!(all.iter().all(|diagnostic| diagnostic.next_step.starts_with("do not stop it")), "{all:?}");
+    let diagnostics = diagnose(&[member(0, gone), member(1, gone)]);
+    assert!(diagnostics.iter().all(|diagnostic| diagnostic.next_step.starts_with("do not stop it")), "{diagnostics:?}");
 }
 
 #[test]
@@ -376,24 +383,24 @@ fn every_warning_comes_with_hint() {
     });
     check(false, "9 unplanned elections in the last 10 minutes", |report| report.host.recent_elections = 9);
     check(false, "it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
-    let advice =
+    let hint =
         "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml, then restart it: kill 101 && ios serve";
-    check(false, advice, |report| {
+    check(false, hint, |report| {
         report.client_addresses.insert(NodeId(0), "elsewhere:1".to_owned());
     });
 }
 
 #[test]
 fn an_address_that_prevents_connections_is_a_current_problem() {
-    let advice = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
-    check(true, advice, |report| {
+    let hint = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
+    check(true, hint, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
     });
     let set_peer_port_of_n1 = |reporter: u8, port: u16, report: &mut Report| {
         report.host.peer_addresses.insert(NodeId(1), format!("127.0.0.1:{port}"));
         report.status.reachable = vec![NodeId(reporter)];
     };
-    // Both members lack the connection, but there is only one cause, so only one finding is reported.
+    // Both members lack the connection, but there is only one cause, so only one diagnostic is reported.
     let diagnostics = diagnostics_for(&[
         member(0, |report| set_peer_port_of_n1(0, 1, report)),
         member(1, |report| set_peer_port_of_n1(1, 2, report)),
@@ -448,17 +455,17 @@ fn hint_for_a_member_missing_during_bootstrap_is_to_run_init() {
     };
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
-    let advice = all_steps(diagnose(&members).iter().find(|diagnostic| diagnostic.member == Some(1)).unwrap());
-    assert!(advice.contains("`ios init --id 1 ") && !advice.contains("--join"), "{advice}");
+    let hint = all_steps(diagnose(&members).iter().find(|diagnostic| diagnostic.member == Some(1)).unwrap());
+    assert!(hint.contains("`ios init --id 1 ") && !hint.contains("--join"), "{hint}");
 }
 
 #[test]
 fn hint_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands() {
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
-    // A member of another cluster answers at member 1's address. Member 0 knows how the real member 1 was launched.
+    // A member of another cluster responds at member 1's address. Member 0 knows how the real member 1 was started.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
-    let expected_launch = members[1].start.clone().unwrap().startup_options;
-    members[0].response.as_mut().unwrap().member_startup_options.insert(NodeId(1), expected_launch);
+    let expected_options = members[1].start.clone().unwrap().startup_options;
+    members[0].response.as_mut().unwrap().member_startup_options.insert(NodeId(1), expected_options);
     members[1].start.as_mut().unwrap().startup_options.stop = "kill 999".to_owned();
     assert!(diagnostics_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
     members[1].start.as_mut().unwrap().startup_options.start = "ios serve --data /other".to_owned();
@@ -529,8 +536,8 @@ fn a_loopback_address_is_reported_as_the_cause_of_missing_links() {
 fn refused_connection_is_not_reported_as_a_hang() {
     let mut members = [member(0, |_| ()), silent(1)];
     members[1].endpoint = "db1:8081".to_owned();
-    let advice = diagnostics_for(&members).remove(0).1;
-    assert!(advice.contains("`getent hosts db1`") && !advice.contains("restart"), "{advice}");
+    let hint = diagnostics_for(&members).remove(0).1;
+    assert!(hint.contains("`getent hosts db1`") && !hint.contains("restart"), "{hint}");
     members[1].is_connected = true;
     members[1].start.as_mut().unwrap().startup_options.start = "systemctl restart ios".to_owned();
     assert!(diagnostics_for(&members)[0].1.ends_with("restart it as root on its machine, here: systemctl restart ios"));

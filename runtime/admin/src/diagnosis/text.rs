@@ -1,11 +1,11 @@
-//! Formats a finding as a paragraph for people, or as one line for scripts.
+//! Formats a diagnostic as a paragraph for people, or as one line for scripts.
 
 use super::{Diagnostic, LastResort};
 use crate::members::PolledMember;
 use iosdb_core::Nanos;
 
-/// Lists the last resorts of all `diagnostics`, for people. It belongs after the paragraphs of all findings. The recovery
-/// of the whole cluster can lose the most, so it comes last.
+/// Lists the last resorts of all `diagnostics`, for people. This section is printed after the paragraphs of all
+/// diagnostics. Recovering the whole cluster can lose the most data, so it comes last.
 pub fn last_resorts_section(diagnostics: &[Diagnostic], members: &[PolledMember]) -> Option<String> {
     let mut diagnostics: Vec<&Diagnostic> = diagnostics.iter().collect();
     diagnostics.sort_by_key(|diagnostic| diagnostic.member.is_none());
@@ -43,7 +43,8 @@ impl Diagnostic {
         format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.hint())
     }
 
-    /// The next step with its commands, in one line. A line cannot set a last resort apart, so it only refers to it.
+    /// The next step with its commands, in one line. A single line cannot keep a last resort apart from the safe steps,
+    /// so it only mentions that there is one.
     pub fn hint(&self) -> String {
         let mut text = self.next_step.clone();
         if !self.last_resorts.is_empty() {
@@ -55,7 +56,7 @@ impl Diagnostic {
         text
     }
 
-    /// The label of the finding: `error` for a current problem, and `warning` for a future one.
+    /// The label of the diagnostic: `error` for a current problem, and `warning` for a future one.
     fn urgency(&self) -> &'static str {
         if self.is_current { "error" } else { "warning" }
     }
@@ -69,12 +70,12 @@ impl Diagnostic {
 }
 
 /// Formats a duration compactly, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
-pub fn format_duration(length: Nanos) -> String {
-    let us = length.0.div_ceil(1000);
-    match us {
-        0..1000 => format!("{us}us"),
-        1000..1_000_000 => format!("{:.1}ms", us as f64 / 1e3),
-        _ => format!("{:.1}s", us as f64 / 1e6),
+pub fn format_duration(duration: Nanos) -> String {
+    let micros = duration.0.div_ceil(1000);
+    match micros {
+        0..1000 => format!("{micros}us"),
+        1000..1_000_000 => format!("{:.1}ms", micros as f64 / 1e3),
+        _ => format!("{:.1}s", micros as f64 / 1e6),
     }
 }
 

@@ -20,7 +20,7 @@ const STATUS_TIMEOUT: Nanos = Nanos::millis(250);
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,
-    /// The directory has files, but the member cannot vote with them. The advised command moves them aside instead of
+    /// The directory has files, but the member cannot vote with them. The suggested command moves them aside instead of
     /// deleting them, because they could help to find the cause.
     Files,
 }
@@ -46,14 +46,14 @@ pub fn for_start_error(
         return Some(takeover + &replacement_hint(leftovers, file, command, tls).unwrap_or_default());
     }
     if matches!(leftovers, Leftovers::Files) && file.members.len() == 1 {
-        let advice = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
+        let hint = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
                       it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
-        return Some(advice.to_owned());
+        return Some(hint.to_owned());
     }
     replacement_hint(leftovers, file, command, tls)
 }
 
-/// Whether this error means damage that cannot be repaired from the other members.
+/// Whether this error means corruption that cannot be repaired from the other members.
 pub fn is_beyond_repair(error: &OpenError) -> bool {
     use JournalError::{
         ForeignSegment, IdentityMissing, IdentityOutdated, IdentityReadFailed, IdentityUnreadable, NotFormatted, Sealed,
@@ -85,7 +85,7 @@ pub fn needs_new_disk(fault: &Fault) -> bool {
     matches!(fault, Fault::Superseded { .. } | Fault::Disk { .. } | Fault::State { .. })
 }
 
-/// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
+/// The hint on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
 fn replacement_hint(
     leftovers: Leftovers,
     file: &ClusterFile,
@@ -93,8 +93,8 @@ fn replacement_hint(
     tls: Option<Tls>,
 ) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
-    let at = |address: &str| Target { address: address.into(), tls: tls.clone() };
-    let running_address = others.clone().find(|address| query_status(at(address), STATUS_TIMEOUT).is_ok());
+    let target = |address: &str| Target { address: address.into(), tls: tls.clone() };
+    let running_address = others.clone().find(|address| query_status(target(address), STATUS_TIMEOUT).is_ok());
     let endpoint = quoted(running_address.or(others.next())?);
     if std::process::id() == 1 && file.replace == Replace::Auto {
         return Some("\nIf the data of this member is lost for good, start it with an empty volume".to_owned());
@@ -116,7 +116,7 @@ fn replacement_hint(
     ))
 }
 
-/// The clause to add to the advice if the member runs as a systemd service. A restart of the service cannot pass
+/// The clause to add to the hint if the member runs as a systemd service. A restart of the service cannot pass
 /// `--join`, so the member depends on automatic replacement.
 fn service_condition(replace: Replace) -> &'static str {
     match replace {

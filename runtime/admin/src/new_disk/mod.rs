@@ -1,5 +1,5 @@
-//! A member with an empty data directory asks a running cluster for its place, as a client. Its vote then comes from
-//! the leader: see `core/node/src/replica/membership/learners.rs`.
+//! Lets a member with an empty data directory find out, as a client, as which member it can join a running cluster. The
+//! leader makes it a voter later: see `core/node/src/replica/membership/learners.rs`.
 
 pub mod hint;
 
@@ -12,40 +12,43 @@ use iosdb_core::{Nanos, NodeId, lifecycle::Joiner};
 use iosdb_engine_client::{Operator, driver::query_status};
 use iosdb_server::lifecycle::JoinTarget;
 
-/// A timeout that suffices for members 2 s away, with TLS and a login.
+/// A timeout that is long enough for a TLS handshake and a login at members with a network delay of 2 s.
 const DISTANT_TIMEOUT: Nanos = Nanos::secs(30);
 
-/// Asks once. Without a leader, it doubles the timeout of `cluster`, because the members may merely be far away.
-/// `advice` is appended in that case.
-pub fn find_join_target(cluster: &mut Cluster, id: NodeId, advice: &str) -> Result<JoinTarget, ConfigError> {
+/// Makes one attempt to find the cluster that member `id` can join. If it finds no leader, it doubles the timeout of
+/// `cluster` for the next attempt, because the members may merely be far away. In that case, `hint` is appended to the
+/// reason that it returns.
+pub fn find_join_target(cluster: &mut Cluster, id: NodeId, hint: &str) -> Result<JoinTarget, ConfigError> {
     let members = query_all(cluster)?;
-    // Any user may join, but a report needs the role `ios:monitor`.
+    // Any user may join, but a report needs the role `ios:monitor`. So a member that denies the report is queried for
+    // its status instead.
     let status_of = |member: &PolledMember| match member.access_error() {
         Some(_) => query_status(cluster.at(member.route()), cluster.timeout).ok(),
         None => member.status().cloned(),
     };
-    let answers: Vec<_> = members.iter().filter_map(|member| Some((member, status_of(member)?))).collect();
-    let without_report = answers.iter().find(|(member, status)| member.response.is_err() && status.leader.is_some());
+    let responses: Vec<_> = members.iter().filter_map(|member| Some((member, status_of(member)?))).collect();
+    let without_report = responses.iter().find(|(member, status)| member.response.is_err() && status.leader.is_some());
     let leading = leader(&members).and_then(|leader| Some((leader, leader.status()?.cluster)));
-    let Some((contact, cluster_id)) = leading.or(without_report.map(|(member, it)| (*member, it.cluster))) else {
+    let Some((contact, cluster_id)) = leading.or(without_report.map(|(member, status)| (*member, status.cluster)))
+    else {
         cluster.timeout = cluster.timeout.times(2).min(DISTANT_TIMEOUT).max(cluster.timeout);
         let others = members.iter().filter(|member| !member.waits_without_data());
         let errors =
             others.filter_map(|member| Some(format!("; {}: {}", member.endpoint, member.response.as_ref().err()?)));
-        return Ok(Err(match members.iter().find_map(PolledMember::access_error).filter(|_| answers.is_empty()) {
-            Some(why) => format!("it cannot ask the others: {why}"),
-            None => format!("no other member leads a cluster{}{advice}", errors.collect::<String>()),
+        return Ok(Err(match members.iter().find_map(PolledMember::access_error).filter(|_| responses.is_empty()) {
+            Some(error) => format!("it cannot ask the others: {error}"),
+            None => format!("no other member leads a cluster{}{hint}", errors.collect::<String>()),
         }));
     };
-    let mut peers = answers.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);
+    let mut peers = responses.iter().map(|(_, status)| status).filter(|status| status.cluster == cluster_id);
     let joiner = Joiner::Id { id, is_linked: peers.any(|status| status.reachable.contains(&id)) };
     let operator = Operator::with_tls([contact.route()], DISTANT_TIMEOUT.into(), cluster.tls.clone());
     let memberships = match operator.and_then(|mut operator| operator.membership()) {
         Ok(membership) => [membership],
-        Err(why) => return Ok(Err(why.to_string())),
+        Err(error) => return Ok(Err(error.to_string())),
     };
     Ok(joiner
         .find_join_target(&memberships)
         .map(|(id, membership)| (id, membership.clone()))
-        .map_err(|why| why.to_string()))
+        .map_err(|error| error.to_string()))
 }

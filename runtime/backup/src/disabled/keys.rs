@@ -1,5 +1,5 @@
-//! Takes the place of `keys.rs` in a build without encryption. Every key is refused, so the types of keys have no
-//! values, and nothing is written in plaintext by mistake.
+//! Replaces `keys.rs` in a build without encryption. Every key is rejected, so the key types have no values, and a
+//! backup that should be encrypted is never written in plaintext by mistake.
 
 use crate::{
     error::{BackupError, Mistake},

@@ -1,4 +1,4 @@
-//! Takes the place of the directory `s3` in a build without S3. Every path is refused, so these types have no values.
+//! Replaces the module `s3` in a build without S3. Every S3 path is rejected, so these types have no values.
 
 use crate::error::Mistake;
 use std::{convert::Infallible, fmt, io};

@@ -29,7 +29,8 @@ const SIGNATURE_TTL: Duration = Duration::from_secs(900);
 pub struct Client {
     pub name: String,
     settings: &'static Settings,
-    /// Changes if the server says that the bucket is in another region.
+    /// The bucket's address and the HTTP agent for it. They are replaced if the server says that the bucket is in
+    /// another region.
     server: Mutex<(Bucket, Agent)>,
 }
 
@@ -46,7 +47,8 @@ impl<'b> Signed<'b> {
         Self { method: A::METHOD, url: action.sign(SIGNATURE_TTL).into(), body: Cow::Borrowed(b""), checksum: None }
     }
 
-    /// A bucket with Object Lock demands a checksum. With it, any server refuses a body that was damaged on its way.
+    /// Adds an MD5 checksum of the body. A bucket with Object Lock requires it, and any server uses it to reject a body
+    /// that was corrupted in transit.
     pub fn with_body<'a>(mut action: impl S3Action<'a>, body: impl Into<Cow<'b, [u8]>>) -> Self {
         let body = body.into();
         let checksum = BASE64_STANDARD.encode(Md5::digest(&body));
@@ -80,19 +82,19 @@ impl Client {
         let server = Mutex::new(server(settings, name, &settings.region)?);
         match credentials::current(&settings.network) {
             Err(error @ NoKey::NoSource(_)) => Err(S3Mistake::NoCredentials(error.to_string())),
-            // A source that fails may recover. If it does not, each request reports that.
+            // A source of credentials that fails now may recover. If it does not, each request reports the error.
             Ok(_) | Err(NoKey::Failed(..)) => Ok(Self { name: name.to_owned(), settings, server }),
         }
     }
 
-    /// Sends the request that `sign` makes. Retries after a temporary failure, once with a new key, and once in another
-    /// region. Fails unless the HTTP status means success.
+    /// Sends the request that `sign` builds. Retries after a temporary failure, once with a new key, and once in
+    /// another region. Fails unless the HTTP status means success.
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
     pub fn send<'b>(&self, sign: impl Fn(&Bucket, Option<&Credentials>) -> Signed<'b>) -> io::Result<Response<Body>> {
         let network = &self.settings.network;
         let lock = || self.server.lock().unwrap_or_else(PoisonError::into_inner);
         let mut delays = RETRY_DELAYS.into_iter();
-        let mut may_move = true;
+        let mut may_change_region = true;
         let mut may_renew = true;
         loop {
             let key = credentials::current(network).map_err(io::Error::other)?;
@@ -107,12 +109,16 @@ impl Client {
                 }
             };
             let error = rejection.explain(&bucket, &key);
-            if let Some(region) = rejection.region.as_ref().filter(|region| may_move && *region != bucket.region()) {
-                may_move = false;
+            if let Some(region) =
+                rejection.region.as_ref().filter(|region| may_change_region && *region != bucket.region())
+            {
+                may_change_region = false;
                 *lock() = server(self.settings, &self.name, region).map_err(io::Error::other)?;
             } else if may_renew && rejection.is_about_key() {
                 may_renew = false;
-                if !credentials::replace(&key, network).map_err(|why| io::Error::other(format!("{error}; {why}")))? {
+                if !credentials::replace(&key, network)
+                    .map_err(|renewal_error| io::Error::other(format!("{error}; {renewal_error}")))?
+                {
                     return Err(error);
                 }
             } else {
@@ -136,9 +142,11 @@ impl Rejection {
         let (head, mut body) = response.into_parts();
         let text = body.read_to_string().unwrap_or_default();
         let field = |tag| text.split_once(tag)?.1.split('<').next();
-        let region = head.headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok()).or(field("<Region>"));
-        // The region becomes part of a host name.
-        let is_name = |it: &&str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let region =
+            head.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).or(field("<Region>"));
+        // The region is validated, because it becomes part of a host name.
+        let is_name =
+            |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let [code, message] = ["<Code>", "<Message>"].map(|tag| field(tag).unwrap_or("").escape_debug().to_string());
         Self { status: head.status, code, message, region: region.filter(is_name).map(str::to_owned) }
     }
@@ -157,18 +165,18 @@ impl Rejection {
         let url = bucket.base_url();
         let is_about_time = code == "RequestTimeTooSkewed" || message.starts_with("Request has expired");
         let mut kind = io::ErrorKind::Other;
-        let mut advice = String::new();
+        let mut hint = String::new();
         if code == "NoSuchBucket" {
-            advice = format!(". There is no bucket {} at {url}. Create it, or correct its name", bucket.name());
+            hint = format!(". There is no bucket {} at {url}. Create it, or correct its name", bucket.name());
         } else if is_about_time || message.starts_with("Request is not") {
-            advice = ". Check the clock of this machine".to_owned();
+            hint = ". Check the clock of this machine".to_owned();
         } else if self.is_about_key() {
-            advice = format!(". Check {key}, and its rights for the bucket {}", bucket.name());
+            hint = format!(". Check {key}, and its rights for the bucket {}", bucket.name());
         } else if status.is_redirection() || code.starts_with("Authorization") || code.is_empty() && *status == 400 {
-            advice = format!(". Check AWS_REGION and AWS_ENDPOINT_URL, which lead to {url} in {}", bucket.region());
+            hint = format!(". Check AWS_REGION and AWS_ENDPOINT_URL, which lead to {url} in {}", bucket.region());
         } else if *status == 404 {
             kind = io::ErrorKind::NotFound;
         }
-        io::Error::new(kind, format!("S3 answers {status} ({code}: {message}){advice}"))
+        io::Error::new(kind, format!("S3 answers {status} ({code}: {message}){hint}"))
     }
 }

@@ -1,7 +1,8 @@
-//! Finds credentials where the tools of AWS find them, and renews them.
+//! Finds credentials in the same places as the AWS tools do, and renews them.
 //!
-//! The first source that is configured counts. If it fails, no later one is tried, and once it has answered, no other
-//! is ever asked. So a fault, such as a half-written file, never changes the identity under which backups are stored.
+//! The first source that is configured is used. If it fails, no later source is tried, and once it has provided a key,
+//! no other source is ever queried. So a fault, such as a half-written file, never changes the identity under which
+//! backups are stored.
 
 use super::{
     host::{self, Http, ReadFiles, variable},
@@ -20,16 +21,16 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Seconds from a failed renewal to the next attempt, unless a file changes or the server refuses the old key.
+/// Seconds from a failed renewal to the next attempt, unless a file changes or the server rejects the old key.
 const RETRY_SECONDS: i64 = 10;
 
-/// One for the process, like the environment from which it follows.
+/// The key in use. There is one for the whole process, because it is derived from the process's environment.
 static CURRENT: Mutex<Option<Current>> = Mutex::new(None);
 
 struct Current {
     key: Key,
     files: ReadFiles,
-    /// A Unix time in seconds.
+    /// When to renew the key, as a Unix time in seconds.
     renew_at: i64,
 }
 
@@ -39,7 +40,7 @@ pub struct Key {
     source: Source,
 }
 
-/// Shows nothing secret.
+/// Shows the key's id and source, but not its secret.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the key {} from {}", self.credentials.key().escape_debug(), self.source)
@@ -57,7 +58,8 @@ pub enum NoKey {
     Failed(Source, String),
 }
 
-/// The key for the next request. If its renewal fails, that is the old one, and the server judges whether it is valid.
+/// The key for the next request, renewed if that is due. If the renewal fails, the old key is returned, and the server
+/// decides whether it is still valid.
 pub fn current(network: &Network) -> Result<Key, NoKey> {
     let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(current) = current.as_mut() else { return Ok(current.insert(find(network)?).key.clone()) };
@@ -69,25 +71,28 @@ pub fn current(network: &Network) -> Result<Key, NoKey> {
     Ok(current.key.clone())
 }
 
-/// Asks the source again after the server has refused a key. Returns whether there is another key now.
-pub fn replace(refused: &Key, network: &Network) -> Result<bool, NoKey> {
+/// Queries the source again after the server has rejected a key. Returns whether there is a different key now.
+pub fn replace(rejected: &Key, network: &Network) -> Result<bool, NoKey> {
     let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
     let current = current.as_mut().expect("the refused key was the current one");
-    if current.key == *refused {
+    if current.key == *rejected {
         current.renew(network)?;
     }
-    Ok(current.key != *refused)
+    Ok(current.key != *rejected)
 }
 
 fn find(network: &Network) -> Result<Current, NoKey> {
     for source in [Source::Variables, Source::WebIdentity, Source::Profile, Source::Container] {
         let files = ReadFiles::default();
-        if let Some(credential) = source.send_request(network, &files).map_err(|why| NoKey::Failed(source, why))? {
+        if let Some(credential) =
+            source.fetch_credential(network, &files).map_err(|reason| NoKey::Failed(source, reason))?
+        {
             return Ok(Current::new(credential, source, files));
         }
     }
-    // Nothing on a machine says whether it is an instance, so a failure means that it is none.
-    let credential = Source::Instance.send_request(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
+    // There is no local way to tell whether this machine is an EC2 instance, so a failure of the metadata service is
+    // taken to mean that it is not.
+    let credential = Source::Instance.fetch_credential(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
     let credential = credential.ok_or_else(|| NoKey::NoSource("AWS_EC2_METADATA_DISABLED is set".to_owned()))?;
     Ok(Current::new(credential, Source::Instance, ReadFiles::default()))
 }
@@ -99,18 +104,19 @@ impl Current {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
         };
-        // Halfway to the expiry, which leaves time for an outage of the source.
-        let renew_at = expires_in.map_or(i64::MAX, |end| end.as_second().midpoint(Timestamp::now().as_second()));
+        // The key is renewed halfway to its expiry, which leaves time to ride out an outage of the source.
+        let renew_at = expires_in.map_or(i64::MAX, |expiry| expiry.as_second().midpoint(Timestamp::now().as_second()));
         Self { key: Key { credentials, source }, files, renew_at }
     }
 
     fn renew(&mut self, network: &Network) -> Result<(), NoKey> {
         let source = self.key.source;
         self.files = ReadFiles::default();
-        let answer =
-            source.send_request(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
+        let result = source
+            .fetch_credential(network, &self.files)
+            .and_then(|credential| credential.ok_or("it has no key now".to_owned()));
         self.renew_at = Timestamp::now().as_second() + RETRY_SECONDS;
-        *self = Self::new(answer.map_err(|why| NoKey::Failed(source, why))?, source, self.files.clone());
+        *self = Self::new(result.map_err(|reason| NoKey::Failed(source, reason))?, source, self.files.clone());
         Ok(())
     }
 }
@@ -139,23 +145,25 @@ impl fmt::Display for Source {
 type CredentialResult = Result<Option<Credential>, String>;
 
 impl Source {
-    /// `None` if this source is not configured. The chain of `reqsign` is not used, because it hides errors.
-    fn send_request(self, network: &Network, files: &ReadFiles) -> CredentialResult {
+    /// Fetches a key. Returns `None` if this source is not configured. The default provider chain of `reqsign` is not
+    /// used, because it hides errors.
+    fn fetch_credential(self, network: &Network, files: &ReadFiles) -> CredentialResult {
         let context = |route| host::context(files).with_http_send(Http(network.clone(), route));
         let is_set = |name| variable(name).is_some();
-        let complete = |found: Option<Credential>| found.map(Some).ok_or("only one of them is set".to_owned());
+        let complete =
+            |credential: Option<Credential>| credential.map(Some).ok_or("only one of them is set".to_owned());
         match self {
             Self::Variables if is_set("AWS_ACCESS_KEY_ID") || is_set("AWS_SECRET_ACCESS_KEY") => {
                 provide(&EnvCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
             }
-            // The role of a profile takes precedence, as in the command line of AWS.
+            // The role of a profile takes precedence, as in the AWS CLI.
             Self::WebIdentity
                 if is_set("AWS_WEB_IDENTITY_TOKEN_FILE") && read_profile(files)?.get("role_arn").is_none() =>
             {
                 provide(&AssumeRoleWithWebIdentityCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
             }
             Self::Variables | Self::WebIdentity => Ok(None),
-            Self::Profile => ask_profile(files, &context(Route::Remote)),
+            Self::Profile => profile_credential(files, &context(Route::Remote)),
             Self::Container => provide(&ECSCredentialProvider::new(), &context(Route::Container)),
             Self::Instance => provide(&instance_provider(), &context(Route::Instance)),
         }
@@ -173,15 +181,15 @@ fn instance_provider() -> IMDSv2CredentialProvider {
     }
 }
 
-fn ask_profile(files: &ReadFiles, context: &Context) -> CredentialResult {
+fn profile_credential(files: &ReadFiles, context: &Context) -> CredentialResult {
     let profile = read_profile(files)?;
     let has = |key| profile.get(key).is_some();
     if has("role_arn") {
-        // Only the whole chain can assume a role. For such a profile, it does report errors.
+        // Only the default provider chain can assume a role. For a profile with a role, that chain does report errors.
         provide(&DefaultCredentialProvider::builder().imds(instance_provider()).build(), context)
     } else if has("aws_access_key_id") {
-        let found = provide(&ProfileCredentialProvider::new(), context)?;
-        found.map(Some).ok_or("it lacks aws_secret_access_key".to_owned())
+        let credential = provide(&ProfileCredentialProvider::new(), context)?;
+        credential.map(Some).ok_or("it lacks aws_secret_access_key".to_owned())
     } else if let Some(command) = profile.get("credential_process") {
         provide(&ProcessCredentialProvider::new().with_command(command), context)
     } else {

@@ -1,5 +1,5 @@
-//! The variables, files, programs and network of this machine, as `reqsign` asks for them. Its traits are asynchronous.
-//! These implementations block instead, so its futures need no runtime.
+//! Gives `reqsign` access to the environment variables, files, programs and network of this machine. Its traits are
+//! asynchronous, but these implementations block, so its futures need no async runtime.
 
 use super::network::{Network, Route};
 use bytes::Bytes;
@@ -26,17 +26,17 @@ use ureq::http::{Request, Response};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// A `credential_process` is ended after this long, so that it cannot stop an archive for good.
+/// A `credential_process` is killed after this long, so that it cannot stall an archive forever.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest answer of a source of credentials.
+/// The maximum size of a response from a source of credentials.
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
-/// An empty variable counts as unset.
+/// The value of an environment variable. An empty variable counts as unset.
 pub fn variable(name: &str) -> Option<String> {
     env::var_os(name)?.into_string().ok().filter(|value| !value.is_empty())
 }
 
-/// A context without a network, which notes in `files` what it reads.
+/// A context without network access, which records in `files` each file that it reads.
 pub fn context(files: &ReadFiles) -> Context {
     let entry = |name: String| variable(&name).map(|value| (name, value));
     let envs = env::vars_os().filter_map(|(name, _)| entry(name.into_string().ok()?)).collect();
@@ -61,7 +61,7 @@ pub fn run<T>(future: impl Future<Output = Result<T>>) -> Result<T, String> {
 
 type Contents = BTreeMap<String, Result<Vec<u8>, io::ErrorKind>>;
 
-/// The files that were read, with what they held then.
+/// The files that were read, with their contents at that time.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFiles(Arc<Mutex<Contents>>);
 
@@ -70,7 +70,8 @@ impl ReadFiles {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The content is compared, because a time of change may be too coarse, or be copied from another file.
+    /// Whether any file has changed since it was read. Contents are compared, because a modification time may be too
+    /// coarse, or may have been copied from another file.
     pub fn have_changed(&self) -> bool {
         self.contents().iter().any(|(path, old)| fs::read(path).map_err(|error| error.kind()) != *old)
     }
@@ -90,7 +91,8 @@ pub struct Http(pub Network, pub Route);
 impl HttpSend for Http {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let Self(network, route) = self;
-        let agent = network.agent(request.uri(), *route).map_err(|why| Error::config_invalid(why.to_string()))?;
+        let agent =
+            network.agent(request.uri(), *route).map_err(|mistake| Error::config_invalid(mistake.to_string()))?;
         let (head, body) = request.into_parts();
         let response = match head.method.as_str() {
             "GET" => agent.run(Request::from_parts(head, ())),
@@ -113,7 +115,7 @@ impl CommandExecute for Programs {
     }
 }
 
-/// The program's own errors go to our standard error. Our standard input may carry a key, so it does not get that.
+/// Runs a credential process. It inherits our standard error, but not our standard input, which may carry a key.
 fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let pipe = child.stdout.take().expect("the output is piped");
@@ -122,9 +124,10 @@ fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     thread::Builder::new().name("credentials".to_owned()).spawn(move || {
         let mut output = Vec::new();
         let read = pipe.take(RESPONSE_BYTES_MAX).read_to_end(&mut output);
-        // A program may close its output and go on, so the timeout also covers its end.
-        let await_end = || waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
-        _ = rustix::io::retry_on_intr(await_end);
+        // A program may close its output and keep running, so the thread also waits for its exit, within the same
+        // timeout.
+        let await_exit = || waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
+        _ = rustix::io::retry_on_intr(await_exit);
         sender.send(read.map(|_| output))
     })?;
     let stdout = receiver.recv_timeout(PROCESS_TIMEOUT).unwrap_or_else(|_| {

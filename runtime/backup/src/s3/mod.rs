@@ -1,4 +1,5 @@
-//! An S3 client that lists, reads, writes and deletes objects. The variables and profiles of AWS configure it.
+//! An S3 client that lists, reads, writes and deletes objects. It is configured by the AWS environment variables and
+//! profiles.
 
 mod client;
 mod credentials;
@@ -43,7 +44,7 @@ impl fmt::Display for S3Path {
 impl S3Path {
     /// Parses what follows `s3://`.
     pub fn parse(text: &str) -> Result<Self, Mistake> {
-        let mistake = |why| Mistake::S3 { path: text.to_owned(), why };
+        let mistake = |reason| Mistake::S3 { path: text.to_owned(), reason };
         let (name, key) = text.split_once('/').unwrap_or((text, ""));
         let key = key.trim_matches('/');
         // A path segment that is empty, `.` or `..` may be normalized away in the URL of an object, but it stays in the
@@ -94,7 +95,7 @@ impl S3Path {
     }
 }
 
-/// A reader that gives each error the kind `Other`, so that a broken connection is not mistaken for a damaged object.
+/// A reader that gives each error the kind `Other`, so that a broken connection is not mistaken for a corrupted object.
 struct Download<R>(R);
 
 impl<R: Read> Read for Download<R> {
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn a_path_that_a_listing_would_miss_is_rejected() {
         for text in ["bucket/a//b", "bucket/./a", "bucket/a/../b"] {
-            assert!(matches!(S3Path::parse(text), Err(Mistake::S3 { why: S3Mistake::Path, .. })), "{text}");
+            assert!(matches!(S3Path::parse(text), Err(Mistake::S3 { reason: S3Mistake::Path, .. })), "{text}");
         }
     }
 }

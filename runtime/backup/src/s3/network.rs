@@ -19,15 +19,18 @@ use ureq::{
 
 /// A request fails after this long without progress.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The same for the metadata service of an instance. Most machines have none, and should soon hear so.
+/// The timeout for the metadata service of an instance. It is short, because most machines have no such service, and
+/// the user should learn that quickly.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The kind of server that a request goes to, which decides about the proxy and the timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
     Remote,
-    /// An agent of the container's own machine. A proxy could not reach it, and must not see its answers.
+    /// The credentials agent on the container's own machine. A proxy could not reach it, and must not see its
+    /// responses.
     Container,
-    /// The same, for the metadata service of an instance.
+    /// The metadata service of an instance, which is never reached through a proxy either.
     Instance,
 }
 
@@ -35,9 +38,9 @@ pub enum Route {
 pub struct Network {
     tls: Arc<ClientConfig>,
     has_roots: bool,
-    /// The file of the roots; `None` for those of the operating system.
+    /// The file with the root certificates, or `None` for those of the operating system.
     bundle: Option<String>,
-    /// For `http` and for `https`.
+    /// The proxy for `http`, and the proxy for `https`.
     proxies: [Option<String>; 2],
 }
 
@@ -56,11 +59,13 @@ impl Network {
         if is_tls && !self.has_roots {
             return Err(S3Mistake::NoAuthorities);
         }
-        // The role of a profile may start from the role of the machine, whose addresses these are.
+        // A profile may assume its role with the credentials of the machine. Such requests have the route `Remote`, so
+        // they are recognized by the link-local addresses of the metadata services.
         let is_metadata = uri.host().is_some_and(|host| host.starts_with("169.254.") || host.starts_with("[fd00:ec2:"));
-        // `ureq` knows `NO_PROXY`, but would use the proxy of one scheme for the other too.
+        // `ureq` is consulted only for `NO_PROXY`. It does not choose the proxy, because it would use the proxy of one
+        // scheme for the other too.
         let is_direct =
-            route != Route::Remote || is_metadata || Proxy::try_from_env().is_some_and(|it| it.is_no_proxy(uri));
+            route != Route::Remote || is_metadata || Proxy::try_from_env().is_some_and(|proxy| proxy.is_no_proxy(uri));
         let proxy = self.proxies[usize::from(is_tls)].as_deref().filter(|_| !is_direct);
         let proxy = proxy.map(Proxy::new).transpose().map_err(|_| S3Mistake::Proxy)?;
         let timeout = Some(if route == Route::Instance { METADATA_TIMEOUT } else { TIMEOUT });
@@ -78,7 +83,7 @@ impl Network {
         Ok(Agent::with_parts(config.build(), connector, DefaultResolver::default()))
     }
 
-    /// The error, with advice if the certificate of the server is the cause.
+    /// The text of the error, with a hint if the certificate of the server is the cause.
     pub fn describe(&self, error: &ureq::Error) -> String {
         let tls = match error {
             ureq::Error::Io(error) => error.get_ref().and_then(|error| error.downcast_ref()),

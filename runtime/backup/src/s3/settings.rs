@@ -1,4 +1,5 @@
-//! Where a bucket is, by the variables and the profile of AWS. A variable takes precedence.
+//! Determines the URL of a bucket from the AWS environment variables and profile. A variable takes precedence over the
+//! profile.
 
 use super::{
     host::{self, ReadFiles, variable},
@@ -12,14 +13,15 @@ use std::{io, sync::OnceLock};
 pub struct Settings {
     pub network: Network,
     pub region: String,
-    /// `None` means AWS.
+    /// The URL of the S3 server. `None` means AWS.
     endpoint: Option<String>,
-    /// `None` if the bucket and the endpoint decide.
+    /// How the bucket is addressed. With `None`, the style depends on the bucket's name and the endpoint.
     style: Option<UrlStyle>,
 }
 
 impl Settings {
-    /// They are read once, so that a file which is being rewritten cannot send a later backup elsewhere.
+    /// The settings of this process. They are read only once, so that a file that is being rewritten cannot redirect a
+    /// later backup.
     pub fn of_process() -> Result<&'static Self, S3Mistake> {
         static SETTINGS: OnceLock<Settings> = OnceLock::new();
         SETTINGS.get().map_or_else(|| Self::read().map(|settings| SETTINGS.get_or_init(|| settings)), Ok)
@@ -66,12 +68,12 @@ impl Settings {
     }
 }
 
-/// `reqsign` takes an unreadable file and an unknown profile for empty ones. If the user has named them, that would
-/// lead to another identity or another server.
+/// Reads the AWS profile. `reqsign` treats an unreadable file or an unknown profile as empty, which would silently
+/// select another identity or another server. So both are errors here if the user has named the file or the profile.
 pub fn read_profile(files: &ReadFiles) -> Result<Profile, String> {
     let profile = host::run(SharedConfig::new().load(&host::context(files)));
     let paths = files.contents().keys().cloned().collect::<Vec<_>>().join(" or ");
-    let profile = profile.map_err(|why| format!("{paths}: {why}"))?;
+    let profile = profile.map_err(|reason| format!("{paths}: {reason}"))?;
     for path in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].into_iter().filter_map(variable) {
         match files.contents().get(&path) {
             Some(Err(error)) if *error != io::ErrorKind::NotFound => {
@@ -81,7 +83,8 @@ pub fn read_profile(files: &ReadFiles) -> Result<Profile, String> {
         }
     }
     let name = profile.name();
-    if name != "default" && !lines_of(files).iter().any(|line| ["", "profile"].iter().any(|it| begins(line, it, name)))
+    if name != "default"
+        && !lines_of(files).iter().any(|line| ["", "profile"].iter().any(|kind| begins_section(line, kind, name)))
     {
         return Err(format!("AWS_PROFILE names the profile {name}, which is not in {paths}"));
     }
@@ -95,7 +98,7 @@ fn lines_of(files: &ReadFiles) -> Vec<String> {
 }
 
 /// Whether the line begins the section `[KIND NAME]`.
-fn begins(line: &str, kind: &str, name: &str) -> bool {
+fn begins_section(line: &str, kind: &str, name: &str) -> bool {
     let title =
         line.trim_start_matches(['\u{feff}', ' ', '\t']).strip_prefix('[').and_then(|rest| rest.split_once(']'));
     title.and_then(|(title, _)| title.trim().strip_prefix(kind)).is_some_and(|rest| rest.trim() == name)
@@ -104,7 +107,7 @@ fn begins(line: &str, kind: &str, name: &str) -> bool {
 /// The `endpoint_url` under `s3` in the section `[services NAME]`, which `reqsign` reads only for its own requests.
 fn service_endpoint(files: &ReadFiles, name: &str) -> Option<String> {
     let lines = lines_of(files);
-    let section = lines.iter().map(String::as_str).skip_while(|line| !begins(line, "services", name)).skip(1);
+    let section = lines.iter().map(String::as_str).skip_while(|line| !begins_section(line, "services", name)).skip(1);
     let section = section.take_while(|line| !line.starts_with('['));
     let block = section.skip_while(|line| value_in([*line].into_iter(), "s3").is_none()).skip(1);
     value_in(block.take_while(|line| !line.starts_with(char::is_alphanumeric)), "endpoint_url")

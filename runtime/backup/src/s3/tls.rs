@@ -51,7 +51,7 @@ impl Transport for TlsTransport {
     fn transmit_output(&mut self, length: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.stream.sock.set_timeout(timeout);
         self.stream.write_all(&self.buffers.output()[..length])?;
-        // A write ignores errors of the socket, and a flush reports them.
+        // A write does not report errors of the socket, but a flush does.
         Ok(self.stream.flush()?)
     }
 

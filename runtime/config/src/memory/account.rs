@@ -1,29 +1,30 @@
-//! The account from which all memory of a member is reserved. It cannot be overdrawn.
+//! Divides a member's memory budget among all demands for memory. The grants never add up to more than the budget.
 
 use std::ops::RangeInclusive;
 
 pub(super) const MIB: u64 = 1 << 20;
-/// Shares are counted in this many parts of the memory that the program leaves.
+/// Shares are given in 128ths of the budget that remains after the fixed needs of the process.
 const PARTS: u64 = 128;
 /// See [`Share::Queue`].
 const QUEUE_KNEE_BYTES: u64 = 192 * MIB;
 
-/// How much a claim gets by default. All shares together are less than half of [`PARTS`].
+/// How much memory a [`Demand`] gets by default. All shares together are less than half of [`PARTS`].
 #[derive(Clone, Copy)]
 pub(super) enum Share {
-    /// So many parts, for what grows with the number of clients or the size of the data.
+    /// This many parts, for memory that grows with the number of clients or the size of the data.
     Table(u64),
-    /// The same up to [`QUEUE_KNEE_BYTES`], and a third of that above. A queue absorbs a burst, and gains little
-    /// from being longer.
+    /// This many parts of the budget up to [`QUEUE_KNEE_BYTES`], but only a third as much of the budget above that. A
+    /// queue absorbs bursts, and gains little from being longer.
     Queue(u64),
 }
 
-/// A request for a number of units, such as connections.
+/// A demand for memory, as a range of a number of equally sized units, such as connections.
 pub(super) struct Demand {
     unit_bytes: u64,
     share: Share,
     units: RangeInclusive<u64>,
-    /// The setting that has fixed the number.
+    /// The name of the setting that has fixed the number, if any. It appears in the error about a budget that is too
+    /// small.
     setting: Option<&'static str>,
 }
 
@@ -32,7 +33,7 @@ impl Demand {
         Self { unit_bytes, share, units, setting: None }
     }
 
-    /// Asks for exactly `units`, if the operator has set them.
+    /// Demands exactly `units` instead, if the operator has set that number with the setting `name`.
     pub fn or_setting(self, name: &'static str, units: Option<u64>) -> Self {
         match units {
             Some(units) => Self { units: units..=units, setting: Some(name), ..self },
@@ -58,31 +59,33 @@ pub struct Overdrawn {
     costs: Vec<String>,
 }
 
-/// Reserves `program_bytes`, and the minimum of every claim. Then raises each claim to its share, as far as the balance
-/// allows. Returns the units of each claim, and the remaining balance in bytes.
+/// Reserves `program_bytes`, and the minimum of every demand. Then raises each demand to its share, as far as the
+/// balance allows. Returns the units granted to each demand, and the remaining balance in bytes.
 pub(super) fn reserve<const N: usize>(
     budget: u64,
     program_bytes: u64,
-    claims: [Demand; N],
+    demands: [Demand; N],
 ) -> Result<([u64; N], u64), Overdrawn> {
-    let needed = claims.iter().map(Demand::bytes_min).fold(program_bytes, u64::saturating_add);
+    let needed = demands.iter().map(Demand::bytes_min).fold(program_bytes, u64::saturating_add);
     let Some(mut balance) = budget.checked_sub(needed) else {
         let cost =
-            |claim: &Demand| Some(format!("; `{}` takes {} MiB", claim.setting?, claim.bytes_min().div_ceil(MIB)));
-        return Err(Overdrawn { needed, budget, costs: claims.iter().filter_map(cost).collect() });
+            |demand: &Demand| Some(format!("; `{}` takes {} MiB", demand.setting?, demand.bytes_min().div_ceil(MIB)));
+        return Err(Overdrawn { needed, budget, costs: demands.iter().filter_map(cost).collect() });
     };
-    // Settings that take most of the budget shrink all shares alike.
-    let whole = (budget - program_bytes).min(balance + balance / 2);
-    let grant = |claim: Demand| {
-        let bytes = match claim.share {
-            Share::Table(parts) => whole / PARTS * parts,
-            Share::Queue(parts) => (whole - whole.saturating_sub(QUEUE_KNEE_BYTES) / 3 * 2) / PARTS * parts,
+    // If explicit settings take most of the budget, all shares shrink by the same factor.
+    let shared_bytes = (budget - program_bytes).min(balance + balance / 2);
+    let grant = |demand: Demand| {
+        let bytes = match demand.share {
+            Share::Table(parts) => shared_bytes / PARTS * parts,
+            Share::Queue(parts) => {
+                (shared_bytes - shared_bytes.saturating_sub(QUEUE_KNEE_BYTES) / 3 * 2) / PARTS * parts
+            }
         };
-        let (min, max) = claim.units.into_inner();
-        let extra = (bytes / claim.unit_bytes).min(max).saturating_sub(min).min(balance / claim.unit_bytes);
-        balance -= extra * claim.unit_bytes;
+        let (min, max) = demand.units.into_inner();
+        let extra = (bytes / demand.unit_bytes).min(max).saturating_sub(min).min(balance / demand.unit_bytes);
+        balance -= extra * demand.unit_bytes;
         min + extra
     };
-    let units = claims.map(grant);
+    let units = demands.map(grant);
     Ok((units, balance))
 }

@@ -1,5 +1,6 @@
-//! The memory budget of a member. Whatever outside input can grow has a claim on one [`account`], and its limit follows
-//! from what it is granted. The store gets the balance. `docs/reference/configuration.md` has the table.
+//! The memory budget of a member. Every structure that outside input can make grow has a demand on one [`account`], and
+//! its limit is derived from the memory that it is granted. The store gets the remaining balance.
+//! `docs/reference/configuration.md` has a table of the resulting limits.
 
 mod account;
 
@@ -15,9 +16,10 @@ use iosdb_server::{ClientLimits, memory_limit};
 
 /// The smallest budget.
 pub const MEMORY_MIN: u64 = 128 * MIB;
-/// A larger budget counts as this, so that no sum overflows.
+/// A larger budget is capped at this value, so that no sum overflows.
 const MEMORY_MAX: u64 = 1 << 50;
-/// Stacks, caches of a fixed size and blocks of snapshots take 12 MiB. Hashing one password takes 20 MiB.
+/// The fixed needs of the process. Stacks, fixed-size caches and snapshot blocks take 12 MiB. Hashing one password
+/// takes 20 MiB.
 const PROGRAM_BYTES: u64 = (12 + 20) * MIB;
 /// The working memory of a thread, in messages of the largest size: it decodes one request, and encodes one reply.
 const WORKING_MESSAGES: u64 = 8;
@@ -30,7 +32,7 @@ pub struct Reservations {
     pub store: StoreLimits,
 }
 
-/// In bytes. `iosdb_store::Limits` describes the fields.
+/// The limits of the store, in bytes. `iosdb_store::Limits` describes the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreLimits {
     pub quota_bytes: u64,
@@ -38,13 +40,14 @@ pub struct StoreLimits {
     pub compacted_bytes_max: u64,
 }
 
-/// Declares the claims, and a struct with the number of units that each is granted.
-macro_rules! claims {
+/// Declares the struct `Uses`, with one field for each use of memory. It holds either the demands, or the number of
+/// units that each is granted.
+macro_rules! demands {
     ($($name:ident),*) => {
         struct Uses<T> { $($name: T),* }
 
         impl Uses<Demand> {
-            /// Also returns the remaining balance.
+            /// Returns the number of units that each demand is granted, and the remaining balance in bytes.
             fn reserve(self, budget: u64) -> Result<(Uses<usize>, u64), Overdrawn> {
                 let ([$($name),*], balance) = account::reserve(budget, PROGRAM_BYTES, [$(self.$name),*])?;
                 Ok((Uses { $($name: usize::try_from($name).unwrap_or(usize::MAX)),* }, balance))
@@ -53,13 +56,13 @@ macro_rules! claims {
     };
 }
 
-claims! {
+demands! {
     store_bytes, message_bytes, threads, connections, client_bytes, watch_bytes, sessions, reply_bytes, commands,
     command_bytes, reads, read_bytes, batches, log_bytes, disk_bytes, link_bytes, compacted_bytes
 }
 
-/// The memory for a store with this quota. A snapshot that is received or written holds up to a second copy, and the
-/// allocator rounds sizes up by as much as a quarter.
+/// The memory that a store with this quota needs. It is doubled, because a snapshot that is received or written holds
+/// up to a second copy, and a quarter is added, because the allocator rounds sizes up by that much.
 fn store_bytes(quota: u64) -> u64 {
     (2 * Capacity::memory_for(quota.min(MEMORY_MAX))).div_ceil(4) * 5
 }
@@ -76,57 +79,59 @@ impl ClusterFile {
         self.memory.unwrap_or_else(|| (memory_limit() / 8 * 7).max(MEMORY_MIN)).min(MEMORY_MAX)
     }
 
-    fn claims(&self) -> Uses<Demand> {
+    fn demands(&self) -> Uses<Demand> {
         let options = &self.options;
         let default = Options::default();
         let limits = Limits::DEFAULT;
-        let claim = |share, min: u64, max: usize, unit_bytes| Demand::new(share, min..=max as u64, unit_bytes);
+        let demand = |share, min: u64, max: usize, unit_bytes| Demand::new(share, min..=max as u64, unit_bytes);
         let exactly = |units, unit_bytes| Demand::new(Table(0), units..=units, unit_bytes);
         let changed = |value: usize, default: usize| (value != default).then_some(value as u64);
         let message = self.limits.message_bytes();
         let usual_message = ClientLimits::default().message_bytes();
         let batch = message.max(options.max_batch_bytes) as u64;
-        // A single member may get peers later.
+        // At least two peers are assumed, because a single member may get peers later.
         let peers = self.members.len().max(3) as u64 - 1;
         Uses {
             store_bytes: exactly(store_bytes(4 * MIB), 1)
                 .or_setting("max_state_bytes", self.max_state_bytes.map(store_bytes)),
-            // Replies and pages do not shrink with `max_request_bytes`.
+            // This never goes below the default, because replies and pages do not shrink with `max_request_bytes`.
             message_bytes: exactly(usual_message as u64, WORKING_MESSAGES)
                 .or_setting("max_request_bytes", changed(message.max(usual_message), usual_message)),
             threads: exactly(0, WORKING_MESSAGES * message.max(usual_message) as u64)
                 .or_setting("threads", changed(self.limits.threads, 0)),
-            connections: claim(Table(19), 64, self.limits.connections, ClientLimits::CONNECTION_BYTES as u64)
+            connections: demand(Table(19), 64, self.limits.connections, ClientLimits::CONNECTION_BYTES as u64)
                 .or_setting("clients_max", self.clients_max.map(|count| count as u64)),
-            client_bytes: claim(Table(7), (3 * message * self.limits.threads.max(1)) as u64, self.limits.memory, 1)
+            client_bytes: demand(Table(7), (3 * message * self.limits.threads.max(1)) as u64, self.limits.memory, 1)
                 .or_setting("clients_memory", self.clients_memory.map(|bytes| bytes as u64)),
-            watch_bytes: claim(Table(4), MIB, options.watch_memory, 1),
-            sessions: claim(Table(4), 256, limits.sessions, 4 << 10),
-            // Once for the sessions' cache, and once for the current batch.
-            reply_bytes: claim(Queue(2), MIB, limits.cached_reply_bytes, 2),
-            commands: claim(Queue(1), 1024, default.queue_max, 160)
+            watch_bytes: demand(Table(4), MIB, options.watch_memory, 1),
+            sessions: demand(Table(4), 256, limits.sessions, 4 << 10),
+            // Counted twice: for the sessions' reply cache, and for the current batch.
+            reply_bytes: demand(Queue(2), MIB, limits.cached_reply_bytes, 2),
+            commands: demand(Queue(1), 1024, default.queue_max, 160)
                 .or_setting("queue_max", changed(options.queue_max, default.queue_max)),
-            command_bytes: claim(Queue(3), batch, limits.queue_bytes, 1),
-            // Long reads get fewer places, so that a place costs 2.5 KiB at most. Quorum reads have their own queue.
-            reads: claim(Queue(4), 256, default.reads_max, 2560 << u8::from(options.participant_read))
+            command_bytes: demand(Queue(3), batch, limits.queue_bytes, 1),
+            // A slot in the read queue costs at most 2.5 KiB, because long reads are allowed fewer slots. With
+            // `participant_read` the cost doubles, because quorum reads have their own queue.
+            reads: demand(Queue(4), 256, default.reads_max, 2560 << u8::from(options.participant_read))
                 .or_setting("reads_max", changed(options.reads_max, default.reads_max)),
-            // Slow clients have their own queue.
-            read_bytes: claim(Queue(1), MIB / 2, limits.ready_read_bytes, 2),
+            // Counted twice, because slow clients have their own queue.
+            read_bytes: demand(Queue(1), MIB / 2, limits.ready_read_bytes, 2),
             // A batch that is only on the disk keeps its digest and its location in memory.
-            batches: claim(Table(2), 1 << 14, default.length as usize, 48)
+            batches: demand(Table(2), 1 << 14, default.length as usize, 48)
                 .or_setting("length", changed(options.length as usize, default.length as usize)),
-            // A follower that catches up holds twice the limit. The rest is the overhead of short batches.
-            log_bytes: claim(Queue(3), MIB, limits.log_memory_bytes, 3),
-            disk_bytes: claim(Queue(2), batch, limits.disk_backlog_bytes, 1),
-            // Once for each peer, and once for the commands in flight.
-            link_bytes: claim(Queue(6), (2 * batch).max(MIB), options.link_bytes, peers + 1),
-            compacted_bytes: claim(Queue(2), MIB, 32 << 20, 1),
+            // Counted three times: a follower that catches up holds twice the limit, and the rest is the overhead of
+            // small batches.
+            log_bytes: demand(Queue(3), MIB, limits.log_memory_bytes, 3),
+            disk_bytes: demand(Queue(2), batch, limits.disk_backlog_bytes, 1),
+            // Counted once for each peer, and once more for the commands in flight.
+            link_bytes: demand(Queue(6), (2 * batch).max(MIB), options.link_bytes, peers + 1),
+            compacted_bytes: demand(Queue(2), MIB, 32 << 20, 1),
         }
     }
 
-    /// Divides the budget. Settings are served first, and the defaults adapt to what they leave.
+    /// Divides the budget into limits. Explicit settings are served first, and the defaults adapt to what is left.
     pub fn reservations(&self) -> Result<Reservations, Overdrawn> {
-        let (granted, balance) = self.claims().reserve(self.memory_budget())?;
+        let (granted, balance) = self.demands().reserve(self.memory_budget())?;
         let largest_quota = largest_quota(granted.store_bytes as u64 + balance);
         let capacity = Capacity {
             quota_bytes: self.max_state_bytes.unwrap_or(largest_quota),

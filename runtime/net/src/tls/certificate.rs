@@ -1,5 +1,5 @@
-//! What Ios needs to know of X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their
-//! fields, and cannot read version 1 certificates at all.
+//! Parses the fields that Ios needs from X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose
+//! some of these fields, and cannot read version 1 certificates at all.
 
 use super::conformance;
 use iosdb_core::message::{Expiry, Holder};
@@ -14,7 +14,7 @@ use x509_parser::{
     prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, ParsedExtension, X509Certificate, X509Error, X509Version},
 };
 
-/// The end of the year 9999, which stands for "never" in RFC 5280.
+/// The end of the year 9999 as a Unix time, which stands for "never expires" in RFC 5280.
 pub const NO_END: u64 = 253_402_300_799;
 const SHOWN_NAME_MAX: usize = 128;
 
@@ -36,7 +36,7 @@ pub(super) struct Certificate {
     pub der: Vec<u8>,
     pub is_version_1: bool,
     pub serial: Serial,
-    /// Encoded, like `subject`.
+    /// The issuer's name, DER-encoded like `subject`.
     pub issuer: Vec<u8>,
     pub subject: Vec<u8>,
     common_name: Option<String>,
@@ -89,8 +89,8 @@ impl Serial {
     }
 }
 
-/// A list applies whatever its signature and dates: it comes from the operator and is trusted, and an outdated list is
-/// safer than none.
+/// A certificate revocation list. It applies regardless of its signature and dates, because it comes from the operator
+/// and is trusted, and an outdated list is safer than none.
 pub(super) struct RevocationList {
     pub serials: Vec<Serial>,
     pub expiry: Expiry,
@@ -113,9 +113,9 @@ fn seconds(time: ASN1Time) -> u64 {
     u64::try_from(time.timestamp()).unwrap_or(0)
 }
 
-/// A common name that is fit for a line of the log.
+/// A common name that is safe to log: shortened, and without control characters.
 fn shown_name(name: Option<&str>) -> String {
-    name.unwrap_or("(no name)").chars().filter(|it| !it.is_control()).take(SHOWN_NAME_MAX).collect()
+    name.unwrap_or("(no name)").chars().filter(|character| !character.is_control()).take(SHOWN_NAME_MAX).collect()
 }
 
 /// An algorithm as `rustls` identifies it: encoded, but without tag and length.
@@ -167,7 +167,8 @@ impl Certificate {
             ..Self::default()
         };
         certificate.read_extensions(&parsed).ok()?;
-        // No signature covers the bytes around the signed part, and the parser accepts several encodings of them.
+        // No signature covers the bytes around the signed part, and the parser accepts several encodings of them. So
+        // only the canonical encoding is accepted.
         (certificate.encode()? == **der).then_some(certificate)
     }
 
@@ -201,9 +202,15 @@ impl Certificate {
                 _ => {}
             }
         }
-        self.usages = parsed.extended_key_usage()?.map(|usages| usages.value).filter(|usages| !usages.any).map(|it| {
-            it.server_auth.then_some(Usage::Server).into_iter().chain(it.client_auth.then_some(Usage::Client)).collect()
-        });
+        self.usages =
+            parsed.extended_key_usage()?.map(|usages| usages.value).filter(|usages| !usages.any).map(|usages| {
+                usages
+                    .server_auth
+                    .then_some(Usage::Server)
+                    .into_iter()
+                    .chain(usages.client_auth.then_some(Usage::Client))
+                    .collect()
+            });
         Ok(())
     }
 
@@ -236,8 +243,8 @@ impl Certificate {
         Expiry { holder, name: self.shown_name(), not_before: self.not_before, not_after: self.not_after }
     }
 
-    /// Whether the certificate may issue others. A version 1 certificate cannot say so. Like etcd and OpenSSL, Ios
-    /// accepts it as a root.
+    /// Whether the certificate may issue others. A version 1 certificate has no extension to say so. Like etcd and
+    /// OpenSSL, Ios accepts it as a root if it is self-issued.
     pub fn is_authority(&self) -> bool {
         self.is_ca || (self.is_version_1 && self.is_self_issued())
     }
@@ -297,7 +304,7 @@ ZXADQQCb0thkN7aZdDWgoQ/2N13X4jcOkAFl/Qck+0k3CdQmaqnCw9HxiqYOx734
 2hdX7Box6lQOohawUZhUbkQL498F
 -----END CERTIFICATE-----
 ";
-    /// Revokes the authority.
+    /// A version 1 revocation list that revokes `AUTHORITY`.
     const LIST_OF_VERSION_1: &[u8] = b"-----BEGIN X509 CRL-----
 MIG9MHEwBQYDK2VwMB0xDjAMBgNVBAMMBWZpcnN0MQswCQYDVQQDDAJjYRcNMjYx
 MjMxMTYzOTI1WhcNMjcwMTAxMTYzOTI1WjArMCkCGAECAwQFBgcICQoLDA0ODxAR
@@ -315,7 +322,7 @@ hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
         assert!(old.is_signed_by(&authority, provider().signature_verification_algorithms.all));
         let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
         assert_eq!(RevocationList::parse(&list).unwrap().serials, [authority.serial]);
-        // An entry that cannot be read must not count as absent. This damages the tag of its date.
+        // An entry that cannot be read must not count as absent. This corrupts the tag of its date.
         let mut corrupted = list.to_vec();
         let serial_end = corrupted.windows(3).position(|bytes| bytes == [22, 23, 24]).unwrap() + 3;
         corrupted[serial_end] = 4;
@@ -351,7 +358,9 @@ BxQ9MAUGAytlcANBALA17NKM2aVZG7wlDMKg4MIr5E93kSFQV8b7woOQXnpgC+MV
             corrupted[position] ^= 1 << (position % 8);
             let parsed = Certificate::parse(&corrupted.into());
             assert!(
-                !parsed.is_some_and(|it| it.is_signed_by(&authority, provider.signature_verification_algorithms.all)),
+                !parsed
+                    .is_some_and(|certificate| certificate
+                        .is_signed_by(&authority, provider.signature_verification_algorithms.all)),
                 "{position}"
             );
         }

@@ -41,11 +41,17 @@ struct ClientFiles {
 impl ClientTls {
     /// A client without a certificate. It trusts a member if the member's certificate comes from an authority in the
     /// file `ca` and is valid for the host to which the client connects.
+    ///
+    /// # Errors
+    /// Fails if `ca` cannot be read, or does not contain usable CA certificates in PEM format.
     pub fn new(ca: impl AsRef<Path>) -> Result<Self, TlsFileError> {
         Self::load(ca.as_ref(), None)
     }
 
     /// Like [`ClientTls::new`], for a client that presents `certificate`. `key` is its private key.
+    ///
+    /// # Errors
+    /// Fails if one of the files cannot be read or has invalid contents, or if `key` does not match `certificate`.
     pub fn with_certificate(
         ca: impl AsRef<Path>,
         certificate: impl AsRef<Path>,
@@ -60,7 +66,11 @@ impl ClientTls {
         Ok(Self(Arc::new(ClientFiles { ca: ca.to_owned(), certificate_and_key, loaded })))
     }
 
-    /// The client's side of a new connection to `address`, a `host:port`.
+    /// Begins the client's side of a TLS connection to `address`, a `host:port`. The files are read again first, at
+    /// most once per second.
+    ///
+    /// # Errors
+    /// Fails if the host in `address` is neither a valid DNS name nor an IP address.
     pub fn session(&self, address: &str) -> io::Result<Session> {
         let ClientFiles { ca, certificate_and_key, loaded } = &*self.0;
         let (config, read_at) = &mut *loaded.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,8 +79,10 @@ impl ClientTls {
             *read_at = now;
             let identity_paths = certificate_and_key.as_ref().map(|(certificate, key)| (&**certificate, &**key));
             match client_config(ca, identity_paths, NATIVE_ALPN) {
-                Ok(new) => *config = Arc::new(new),
-                Err(why) => tracing::warn!(%why, "the changed certificates cannot be used; the old ones stay in use"),
+                Ok(new_config) => *config = Arc::new(new_config),
+                Err(error) => {
+                    tracing::warn!(why = %error, "the changed certificates cannot be used; the old ones stay in use");
+                }
             }
         }
         Ok(Session::new(connect(config.clone(), address)?.into(), Side::Client))

@@ -78,7 +78,8 @@ fn is_malformed(extension: &X509Extension<'_>) -> bool {
     }
 }
 
-/// Decodes a part of a name, such as the common name. Returns `None` if its bytes do not fit its type of string.
+/// Decodes a part of a name, such as the common name. Returns `None` if its bytes are invalid for its ASN.1 string
+/// type.
 ///
 /// The type matters: the two Chinese characters U+726F and U+6F74 have the same bytes in a `BMPString` as `root` has
 /// in a `UTF8String`.

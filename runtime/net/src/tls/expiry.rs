@@ -1,4 +1,5 @@
-//! When certificates end: those in a file, and those that a member relies on besides its own.
+//! Tracks when certificates expire: those in a file, and those that a member depends on besides its own, such as the
+//! certificates of authorities and of recent clients.
 
 use super::{
     Certificates, TlsFileError,
@@ -13,11 +14,13 @@ use std::{
     sync::{Arc, PoisonError},
 };
 
-/// A client is remembered for this many seconds after its handshake, which spans the pause of a daily job.
+/// A client's certificate is remembered for this many seconds after its handshake, which covers the time between two
+/// runs of a daily job.
 const REMEMBERED_SECONDS: u64 = 25 * 3600;
-/// A certificate that lasts fewer seconds is renewed by a program, and would cause a warning every day.
+/// Certificates with a lifetime of fewer seconds are not tracked. They are renewed automatically, and would cause a
+/// warning every day.
 const LIFETIME_MIN: u64 = 24 * 3600;
-/// The maximum number of remembered certificates. The most urgent ones stay.
+/// The maximum number of remembered certificates. Beyond it, those whose expiry is least urgent are dropped.
 const CLIENTS_MAX: usize = 1024;
 /// The maximum number of reported expiries of each kind.
 const REPORTED_MAX: usize = 8;
@@ -51,7 +54,8 @@ impl Description {
         certificates.chain(lists).collect()
     }
 
-    /// Why a certificate file and its key are unusable. A file that is absent or private is not judged.
+    /// Why a certificate file and its key are unusable. Returns `None` if they are usable, and also if a file is
+    /// missing or unreadable and so cannot be checked.
     pub fn fault_of_pair(certificate: &Path, key: &Path) -> Option<&'static str> {
         let text = |path: &Path| path.is_file().then(|| read(path).ok()).flatten();
         let Ok(chain) = certificates(certificate, &text(certificate)?) else { return Some("damaged") };
@@ -82,15 +86,15 @@ fn host_text(name: &HostName) -> Option<String> {
 /// The verified certificate of a client. Each of its connections holds a reference.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ClientCertificate {
-    /// Has the dates of the certificate in the chain that ends first.
+    /// The client's name, with the dates of the certificate in the chain that expires first.
     expiry: Expiry,
     serial: Serial,
     /// The encoded name of the authority at the top of the chain.
     authority: Vec<u8>,
 }
 
-/// The certificates of open and of recent connections, the most urgent first. Each has the time until which it is
-/// remembered without a connection.
+/// The certificates of open and of recent connections, the most urgent expiry first. Each is paired with the Unix time
+/// until which it is remembered without a connection.
 #[derive(Default, Debug)]
 pub(super) struct RecentClients(Vec<(Arc<ClientCertificate>, u64)>);
 
@@ -98,23 +102,26 @@ impl RecentClients {
     pub fn record(&mut self, chain: &[Certificate], now: u64) -> Option<Arc<ClientCertificate>> {
         let leaf = chain.first()?;
         let authority = chain.last()?.issuer.clone();
-        let &Certificate { not_before, not_after, .. } =
-            chain.iter().filter(|it| it.validity_error(now).is_none()).min_by_key(|it| it.not_after)?;
+        let &Certificate { not_before, not_after, .. } = chain
+            .iter()
+            .filter(|certificate| certificate.validity_error(now).is_none())
+            .min_by_key(|certificate| certificate.not_after)?;
         let expiry = Expiry { holder: Holder::Client, not_before, not_after, ..leaf.expiry() };
-        let mut new = Arc::new(ClientCertificate { expiry, serial: leaf.serial.clone(), authority });
-        if let Some(position) = self.0.iter().position(|(known, _)| *known == new) {
-            new = self.0.remove(position).0;
+        let mut client = Arc::new(ClientCertificate { expiry, serial: leaf.serial.clone(), authority });
+        if let Some(position) = self.0.iter().position(|(known, _)| *known == client) {
+            client = self.0.remove(position).0;
         }
-        // The user has renewed, so an older certificate counts only while it is still in use.
-        for (_, until) in self.0.iter_mut().filter(|(known, _)| known.expiry.name == new.expiry.name) {
+        // The user has connected with this certificate, so any other certificate with the same name counts only while a
+        // connection still uses it.
+        for (_, until) in self.0.iter_mut().filter(|(known, _)| known.expiry.name == client.expiry.name) {
             *until = 0;
         }
-        if new.expiry.lifetime() >= LIFETIME_MIN {
-            let position = self.0.partition_point(|(known, _)| known.expiry.warn_after() < new.expiry.warn_after());
-            self.0.insert(position, (new.clone(), now + REMEMBERED_SECONDS));
+        if client.expiry.lifetime() >= LIFETIME_MIN {
+            let position = self.0.partition_point(|(known, _)| known.expiry.warn_after() < client.expiry.warn_after());
+            self.0.insert(position, (client.clone(), now + REMEMBERED_SECONDS));
             self.0.truncate(CLIENTS_MAX);
         }
-        Some(new)
+        Some(client)
     }
 
     fn current(&mut self, now: u64) -> impl Iterator<Item = &ClientCertificate> + Clone {
@@ -131,15 +138,25 @@ impl Certificates {
         let Some(verifier) = &loaded.verifier else { return Vec::new() };
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let clients = clients.current(now).filter(|client| !verifier.revoked.contains(&client.serial));
-        let issuers = loaded.chain.iter().map(|it| &it.issuer).chain(clients.clone().map(|it| &it.authority));
-        let newest = |name| loaded.authorities.iter().filter(|it| &it.subject == name).max_by_key(|it| it.not_after);
+        let issuers = loaded
+            .chain
+            .iter()
+            .map(|certificate| &certificate.issuer)
+            .chain(clients.clone().map(|client| &client.authority));
+        let newest = |name| {
+            loaded
+                .authorities
+                .iter()
+                .filter(|authority| &authority.subject == name)
+                .max_by_key(|authority| authority.not_after)
+        };
         let authorities = std::collections::BTreeSet::from_iter(issuers).into_iter().filter_map(newest);
         let authorities =
             authorities.filter(|certificate| certificate.is_authority()).map(Certificate::expiry).collect();
         let clients = clients.take(REPORTED_MAX).map(|client| client.expiry.clone()).collect();
-        let most_urgent = |mut all: Vec<Expiry>| {
-            all.sort_by_key(Expiry::warn_after);
-            all.into_iter().take(REPORTED_MAX)
+        let most_urgent = |mut expiries: Vec<Expiry>| {
+            expiries.sort_by_key(Expiry::warn_after);
+            expiries.into_iter().take(REPORTED_MAX)
         };
         [authorities, verifier.lists.clone(), clients].into_iter().flat_map(most_urgent).collect()
     }
@@ -151,19 +168,19 @@ mod tests {
 
     #[test]
     fn a_certificate_is_remembered_while_it_is_in_use_or_recent_and_not_replaced() {
-        let ending = |days| {
+        let expiring_in = |days| {
             let mut certificate = Certificate::default();
             certificate.not_after = days * LIFETIME_MIN;
             [certificate]
         };
         let mut clients = RecentClients::default();
-        let connection = clients.record(&ending(10), 0);
+        let connection = clients.record(&expiring_in(10), 0);
         assert_eq!(clients.current(REMEMBERED_SECONDS).count(), 1);
-        clients.record(&ending(20), 0);
+        clients.record(&expiring_in(20), 0);
         assert_eq!(clients.current(0).count(), 2);
         drop(connection);
         assert_eq!([0, REMEMBERED_SECONDS].map(|now| clients.current(now).count()), [1, 0]);
-        (1..2000).for_each(|days| drop(clients.record(&ending(days), 0)));
+        (1..2000).for_each(|days| drop(clients.record(&expiring_in(days), 0)));
         assert_eq!((clients.0.len(), clients.0[0].0.expiry.not_after), (CLIENTS_MAX, LIFETIME_MIN));
     }
 }

@@ -52,7 +52,7 @@ use verify::ClientVerifier;
 
 /// Maximum size of a file in bytes: about twenty times a bundle of all public CA certificates.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Advice for a key or certificate that cannot be used, with an `openssl` command that issues a valid one.
+/// The hint for a key or certificate that cannot be used, with an `openssl` command that issues a valid one.
 const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
     ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
     -addext basicConstraints=CA:false";
@@ -80,7 +80,7 @@ pub struct TlsSettings {
     pub certificate: PathBuf,
     /// The private key of `certificate`.
     pub key: PathBuf,
-    /// Stands in for the files `certificate` and `key`, whose paths then serve only in messages.
+    /// If set, this is used instead of the files `certificate` and `key`, whose paths then appear only in messages.
     pub generated: Option<GeneratedPair>,
     /// CA certificates. If set, the other side must present a certificate issued by one of these CAs.
     pub ca: Option<PathBuf>,
@@ -99,7 +99,7 @@ pub struct TlsSettings {
     pub ignores_common_names: bool,
     /// If not empty, the certificate of the other side must be valid for one of these hosts.
     pub allowed_hosts: Vec<String>,
-    /// Some of [`cipher_suites`]. A version of TLS is off if all its suites are.
+    /// The names, from [`cipher_suites`], of the suites to turn off. A version of TLS is off if all its suites are.
     pub disabled_suites: Vec<&'static str>,
     /// Set only for the peer port. Requires `ca`, or [`PeerRules::is_anonymous`].
     pub peers: Option<PeerRules>,
@@ -119,7 +119,7 @@ impl fmt::Debug for GeneratedPair {
 }
 
 impl GeneratedPair {
-    /// Whether the key fits the certificate, and that is valid at this Unix time.
+    /// Whether the key matches the certificate, and the certificate is valid at the Unix time `now`.
     pub fn is_usable(&self, now: u64) -> bool {
         let path = Path::new("");
         certificates(path, self.certificate.as_bytes()).is_ok_and(|chain| {
@@ -128,11 +128,13 @@ impl GeneratedPair {
     }
 }
 
-/// A file that cannot be used.
+/// A file with certificates, a key or revocation lists that cannot be read or used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{path}: {why}")]
 pub struct TlsFileError {
+    /// The path of the file.
     pub path: PathBuf,
+    /// What is wrong with the file, and often how to fix it. The text is written to follow the path.
     pub why: String,
 }
 
@@ -198,8 +200,9 @@ impl TlsSettings {
         };
         let mut config = config.with_cert_resolver(identity.clone());
         let listening_peer = self.peers.as_ref().map(|rules| self.listening_peer(rules, verifier.as_ref()));
-        let dialer =
-            listening_peer.transpose()?.map(|it| peers::dialer(provider, it, dialing_identity.unwrap_or(identity)));
+        let dialer = listening_peer
+            .transpose()?
+            .map(|listening_peer| peers::dialer(provider, listening_peer, dialing_identity.unwrap_or(identity)));
         config.alpn_protocols = match self.peers {
             Some(_) => vec![peers::PEER_ALPN.to_vec()],
             None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()],
@@ -257,8 +260,8 @@ fn parse_revoked(path: &Path, text: &[u8]) -> Result<Vec<RevocationList>, TlsFil
     lists.iter().map(|list| RevocationList::parse(list).ok_or_else(corrupted)).collect()
 }
 
-fn file_error(path: &Path, why: String) -> TlsFileError {
-    TlsFileError { path: path.to_owned(), why }
+fn file_error(path: &Path, reason: String) -> TlsFileError {
+    TlsFileError { path: path.to_owned(), why: reason }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
@@ -282,9 +285,9 @@ fn identity(
         .lines()
         .any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
     {
-        let why =
+        let reason =
             format!("is encrypted. To remove the password, run: openssl pkey -in {} -out new.key", key_path.display());
-        return Err(file_error(key_path, why));
+        return Err(file_error(key_path, reason));
     }
     let key = PrivateKeyDer::from_pem_slice(key_pem)
         .map_err(|error| file_error(key_path, format!("has no private key in PEM format: {error}")))?;
@@ -296,12 +299,12 @@ fn identity(
         )
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
-        let why = format!(
+        let reason = format!(
             "does not fit the certificate {}: the first certificate in that file is for another key. Copy both \
              files again, or repeat `ios tls renew` if it was interrupted",
             chain_path.display()
         );
-        return Err(file_error(key_path, why));
+        return Err(file_error(key_path, reason));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
@@ -323,13 +326,17 @@ fn trust_store(path: &Path, text: &[u8]) -> Result<TrustStore, TlsFileError> {
 
 /// Parses the certificates in a file. Fails if there is none.
 fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileError> {
-    let corrupted = |why: String| file_error(path, format!("has a damaged certificate: {why}"));
-    let mut all = Vec::new();
+    let corrupted = |reason: String| file_error(path, format!("has a damaged certificate: {reason}"));
+    let mut certificates = Vec::new();
     for der in CertificateDer::pem_slice_iter(text) {
         let der = der.map_err(|error| corrupted(error.to_string()))?;
-        let not_x509 = || corrupted(format!("certificate {} in the file is not valid X.509", all.len() + 1));
+        let not_x509 = || corrupted(format!("certificate {} in the file is not valid X.509", certificates.len() + 1));
         let certificate = Certificate::parse(&der).ok_or_else(not_x509)?;
-        all.push(certificate);
+        certificates.push(certificate);
     }
-    if all.is_empty() { Err(file_error(path, "has no certificate in PEM format".to_owned())) } else { Ok(all) }
+    if certificates.is_empty() {
+        Err(file_error(path, "has no certificate in PEM format".to_owned()))
+    } else {
+        Ok(certificates)
+    }
 }

@@ -43,7 +43,7 @@ pub(super) fn added_to(mut provider: CryptoProvider) -> CryptoProvider {
     provider
 }
 
-/// `None` for a key of another kind.
+/// Loads a P-521 private key. Returns `None` for a key of another kind.
 pub(super) fn signing_key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let key = match key {
         PrivateKeyDer::Pkcs8(key) => SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok()?,
@@ -62,7 +62,7 @@ struct P521 {
 
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // The `p521` crate refuses a short hash. Padding it with leading zeros does not change its numeric value.
+        // The `p521` crate rejects a short hash. Padding it with leading zeros does not change its numeric value.
         let hash = (self.hash)(message);
         let mut padded = FieldBytes::default();
         let zeros = padded.len() - hash.len();

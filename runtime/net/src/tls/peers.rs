@@ -3,8 +3,8 @@
 //! The handshake does not check host names, because the mapping from hosts to members changes with the cluster's
 //! configuration. Instead, both ends call [`Session::is_valid_for`](super::Session::is_valid_for) afterwards.
 //!
-//! With etcd's flags, members may lack an authority. Their links are encrypted, but
-//! [identify nobody](super::Session::identifies).
+//! With etcd's flags, members may have no CA. Their links are then encrypted, but [not
+//! authenticated](super::Session::is_authenticated).
 
 use super::{
     Certificates, Contents, LoadedFiles, TlsFileError, TlsSettings,
@@ -36,12 +36,13 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
-    /// A certificate and a key for outgoing connections. With them, each certificate of a peer needs only the key usage
-    /// of its role. If this certificate names no host, a caller's need not either.
+    /// A separate certificate and key for outgoing connections. With them, each certificate of a peer needs only the
+    /// key usage of its role. If this certificate names no host, the certificate of a connecting peer need not name one
+    /// either.
     pub dialing_pair: Option<[PathBuf; 2]>,
-    /// The certificate of a caller counts for every host.
+    /// If true, the certificate of a connecting peer counts as valid for every host.
     pub ignores_hosts_of_callers: bool,
-    /// Permits a port without an authority, at which callers need no certificate.
+    /// Permits a peer port without a CA, at which connecting peers need no certificate.
     pub is_anonymous: bool,
     pub plaintext: Plaintext,
 }
@@ -51,9 +52,9 @@ pub struct PeerRules {
 pub enum Plaintext {
     #[default]
     Nowhere,
-    /// Each is a `host:port`.
+    /// Only to these peers, each given as `host:port`.
     At(Vec<String>),
-    /// The member itself has not moved to TLS.
+    /// To any peer, because this member itself has not moved to TLS yet.
     Anywhere,
 }
 
@@ -80,10 +81,10 @@ impl TlsSettings {
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
         if are_related(trusted, &certificates(path, &contents[path])?) {
-            let why = "client_ca and peer_ca share an authority, so a client could use its certificate to act as a \
+            let reason = "client_ca and peer_ca share an authority, so a client could use its certificate to act as a \
                 member. Use separate authorities, or list the common names of the members' certificates in [tls], \
                 such as: peer_names = [\"node-1\", \"node-2\", \"node-3\"]";
-            return Err(file_error(path, why.to_owned()));
+            return Err(file_error(path, reason.to_owned()));
         }
         Ok(())
     }
@@ -133,11 +134,11 @@ pub(super) fn dialer(
     Arc::new(config)
 }
 
-/// Which certificate a dialed peer needs.
+/// Which certificate a peer must present when this member dials it.
 #[derive(Debug)]
 pub(super) enum ListeningPeer {
     Member(Arc<ClientVerifier>),
-    /// One for the dialed host, from an authority of the operating system.
+    /// A certificate for the dialed host, from an authority that the operating system trusts.
     #[cfg_attr(not(feature = "etcd-tls"), expect(dead_code, reason = "only the flags of etcd lead here"))]
     Public(ServerVerifier),
     Anyone,

@@ -30,7 +30,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// Loads a private key. Returns `None` if the key is damaged, or of an unsupported kind.
+/// Loads a private key. Returns `None` if the key is corrupted, or of an unsupported kind.
 pub(super) fn signing_key(key: PrivateKeyDer<'static>) -> Option<Arc<dyn SigningKey>> {
     #[cfg(feature = "etcd-tls")]
     if let Some(key) = super::p521::signing_key(&key) {

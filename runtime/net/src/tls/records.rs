@@ -6,7 +6,8 @@
 /// How many records without data a session may receive. A handshake needs about ten, or 130 with the largest
 /// certificate chain in the smallest negotiable records.
 const RECORDS_WITHOUT_DATA_MAX: u64 = 256;
-/// One more is allowed after this many records with data, because a long session has to update its keys.
+/// One more record without data is allowed for this many records with data, because a long session has to update its
+/// keys.
 const DATA_RECORDS_PER_ALLOWANCE: u64 = 64;
 /// A record begins with its type, its version, and two bytes for the length of its payload.
 const HEADER_BYTES: usize = 5;
@@ -18,7 +19,8 @@ pub(super) struct RecordCounter {
     header_length: usize,
     /// The bytes of the current record's payload that have not arrived yet.
     missing_payload: usize,
-    /// Grows by [`DATA_RECORDS_PER_ALLOWANCE`] with each record. A record with data takes that back, and one more.
+    /// Grows by [`DATA_RECORDS_PER_ALLOWANCE`] with each record. A record with data reduces it by that amount plus one,
+    /// so that this many records with data pay for one record without.
     debt: u64,
 }
 
@@ -41,7 +43,7 @@ impl RecordCounter {
         }
     }
 
-    /// Notes that one of the counted records has carried application data.
+    /// Records that one of the counted TLS records has carried application data.
     pub fn count_record_with_data(&mut self) {
         self.debt = self.debt.saturating_sub(DATA_RECORDS_PER_ALLOWANCE + 1);
     }

@@ -72,7 +72,7 @@ pub struct Certificates {
     settings: Arc<TlsSettings>,
     shared: Arc<Mutex<Shared>>,
     pub(super) clients: Arc<Mutex<RecentClients>>,
-    /// Dropping the last clone ends the thread.
+    /// Dropping the last clone closes this channel, which stops the reload thread.
     _stop: Sender<()>,
 }
 
@@ -108,7 +108,7 @@ impl Certificates {
     pub fn dials_with_tls(&self, address: &str, is_https: bool) -> bool {
         let may_be_plain = match self.settings.peers.as_ref().map(|rules| &rules.plaintext) {
             None | Some(Plaintext::Nowhere) => false,
-            Some(Plaintext::At(addresses)) => addresses.iter().any(|plain| plain == address),
+            Some(Plaintext::At(addresses)) => addresses.iter().any(|plaintext_address| plaintext_address == address),
             Some(Plaintext::Anywhere) => true,
         };
         self.mode() >= TlsMode::Prefer && (is_https || !may_be_plain)
@@ -219,10 +219,10 @@ impl Reloader {
         if previous != error {
             self.failure_log = LogLimiter::default();
         }
-        if let Some(why) = error
+        if let Some(reason) = error
             && self.failure_log.record(now).is_some()
         {
-            tracing::warn!(%why, "the changed certificates cannot be used; the old ones stay in use");
+            tracing::warn!(why = %reason, "the changed certificates cannot be used; the old ones stay in use");
         }
     }
 
@@ -230,16 +230,16 @@ impl Reloader {
         if contents == self.contents_in_use {
             return Ok(());
         }
-        let new = self.files.load(&contents)?;
-        self.check_renewal(&new, unix_seconds)?;
+        let new_files = self.files.load(&contents)?;
+        self.check_renewal(&new_files, unix_seconds)?;
         let certificate = self.files.certificate.display();
-        let expires = new.first_to_expire().not_after;
+        let expires = new_files.first_to_expire().not_after;
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
         // The operator may have dropped a name or changed the issuer on purpose, so each causes only a warning.
-        if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
+        if self.loaded.chain[0].names.iter().any(|name| !new_files.chain[0].names.contains(name)) {
             tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use that name fail");
         }
-        if self.loaded.trusts_own_issuer() && !new.trusts_own_issuer() {
+        if self.loaded.trusts_own_issuer() && !new_files.trusts_own_issuer() {
             tracing::warn!(
                 %certificate,
                 "this member's certificate is no longer issued by an authority in client_ca; check that clients \
@@ -247,7 +247,7 @@ impl Reloader {
             );
         }
         self.contents_in_use = contents;
-        self.loaded = Arc::new(new);
+        self.loaded = Arc::new(new_files);
         self.publish(unix_seconds);
         self.warn_of_defects(unix_seconds);
         Ok(())
@@ -268,21 +268,23 @@ impl Reloader {
     }
 
     /// Rejects new files that are worse than those in use.
-    fn check_renewal(&self, new: &LoadedFiles, unix_seconds: u64) -> Result<(), TlsFileError> {
+    fn check_renewal(&self, new_files: &LoadedFiles, unix_seconds: u64) -> Result<(), TlsFileError> {
         let old_defects = self.defects(&self.loaded, unix_seconds);
         if let Some((_, file_error)) =
-            self.defects(new, unix_seconds).into_iter().find(|(defect, _)| !old_defects.contains_key(defect))
+            self.defects(new_files, unix_seconds).into_iter().find(|(defect, _)| !old_defects.contains_key(defect))
         {
             return Err(file_error);
         }
-        let reject = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
+        let reject = |reason: &str| Err(file_error(&self.files.certificate, reason.to_owned()));
         let old_names = &self.loaded.chain[0].names;
-        let new_names = &new.chain[0].names;
-        if !self.covers_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
+        let new_names = &new_files.chain[0].names;
+        if !self.covers_host(&new_files.chain[0])
+            && !old_names.is_empty()
+            && !old_names.iter().any(|name| new_names.contains(name))
         {
             return reject("has none of the names of the certificate in use. If that is intended, restart the member");
         }
-        let top_of_chain = new.certification_path().pop().expect("a path starts with the leaf certificate");
+        let top_of_chain = new_files.certification_path().pop().expect("a path starts with the leaf certificate");
         if self.loaded.certification_path()[1..].iter().any(|intermediate| intermediate.subject == top_of_chain.issuer)
         {
             return reject("lacks an intermediate certificate that the file in use has. Append it");
@@ -301,7 +303,10 @@ impl Reloader {
         let uncovered_host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
         let certificate_defects = [
             (Defect::Dates, leaf.validity_error(unix_seconds)),
-            (Defect::IntermediateDates, date_error.map(|why| format!("has an intermediate certificate that {why}"))),
+            (
+                Defect::IntermediateDates,
+                date_error.map(|reason| format!("has an intermediate certificate that {reason}")),
+            ),
             (
                 Defect::Usage,
                 (!leaf.allows(Usage::Server)).then(|| "lacks the extended key usage serverAuth".to_owned()),
@@ -313,24 +318,25 @@ impl Reloader {
         ];
         let found = certificate_defects
             .into_iter()
-            .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
+            .filter_map(|(defect, reason)| Some((defect, file_error(&self.files.certificate, reason?))));
         let mut defects: BTreeMap<_, _> = found.collect();
-        if let Some(why) = loaded.rejection_by_peers(unix_seconds).filter(|_| !defects.contains_key(&Defect::Dates)) {
-            let why = format!("would be refused by the other members: {why}");
-            defects.insert(Defect::Rejected, file_error(&self.files.certificate, why));
+        if let Some(reason) = loaded.rejection_by_peers(unix_seconds).filter(|_| !defects.contains_key(&Defect::Dates))
+        {
+            let reason = format!("would be refused by the other members: {reason}");
+            defects.insert(Defect::Rejected, file_error(&self.files.certificate, reason));
         }
         let is_usable =
             |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.validity_error(unix_seconds).is_none();
         if let Some(path) = self.files.ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
-            let why = "has no certificate of an authority that is valid now".to_owned();
-            defects.insert(Defect::NoAuthority, file_error(path, why));
+            let reason = "has no certificate of an authority that is valid now".to_owned();
+            defects.insert(Defect::NoAuthority, file_error(path, reason));
         }
         defects
     }
 
     fn warn_of_defects(&self, unix_seconds: u64) {
-        for why in self.defects(&self.loaded, unix_seconds).into_values() {
-            tracing::warn!(%why, "connections may fail with the certificates in use");
+        for error in self.defects(&self.loaded, unix_seconds).into_values() {
+            tracing::warn!(why = %error, "connections may fail with the certificates in use");
         }
     }
 

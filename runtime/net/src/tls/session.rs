@@ -52,7 +52,7 @@ struct Check {
     expires: Option<u64>,
     /// The earliest Unix time at which a trusted certificate will expire. The chain may depend on that certificate.
     trust_expires: u64,
-    /// Keeps a client's certificate in the member's report.
+    /// This reference keeps the client's certificate in the member's report while the connection is open.
     client: Option<Arc<ClientCertificate>>,
 }
 
@@ -94,7 +94,7 @@ impl Session {
         unix_seconds > *expires.min(trust_expires) || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
     }
 
-    /// Checks the other side's certificate with the files now in use. If the check fails, the caller must end the
+    /// Checks the other side's certificate with the files now in use. If the check fails, the caller must close the
     /// connection, and the error says why.
     pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
         let role = self.role_of_other_side();
@@ -130,13 +130,14 @@ impl Session {
         if matches!(self.connection, Connection::Client(_)) { Usage::Server } else { Usage::Client }
     }
 
-    /// Whether the other side has to prove who it is. If not, the session deserves no more trust than plaintext.
-    pub fn identifies(&self) -> bool {
+    /// Whether the other side is authenticated by a certificate. If not, the session deserves no more trust than
+    /// plaintext.
+    pub fn is_authenticated(&self) -> bool {
         self.last_check.is_some() || self.side == Side::Client
     }
 
     fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
-        self.connection.peer_certificates().filter(|_| self.identifies() && !self.is_handshaking())?.first()
+        self.connection.peer_certificates().filter(|_| self.is_authenticated() && !self.is_handshaking())?.first()
     }
 
     /// The common name in the verified certificate of the other side. `None` if that name is [a member's
@@ -144,7 +145,7 @@ impl Session {
     pub fn identity(&self) -> Option<String> {
         let name = Certificate::parse(self.verified_certificate()?)?.common_name()?;
         let loaded = self.last_check.as_ref().map(|check| check.certificates.loaded());
-        (!loaded.is_some_and(|it| it.ignores_common_names || it.member_names.contains(&name))).then_some(name)
+        (!loaded.is_some_and(|files| files.ignores_common_names || files.member_names.contains(&name))).then_some(name)
     }
 
     /// Whether the other side has a verified certificate for `host`, a name or an IP address.
@@ -157,13 +158,14 @@ impl Session {
         ServerName::try_from(host).is_ok_and(|host| Certificate::covers(der, &host)) || counts_for_all() == Some(true)
     }
 
-    /// Why the handshake has failed. Call this when the connection ends. A failure is returned only once.
+    /// Why the handshake has failed. Call this when the connection closes. A failure is returned only once.
     pub fn take_handshake_failure(&mut self) -> Option<String> {
         let has_failed = self.has_received_data
             && self.connection.is_handshaking()
             && !std::mem::replace(&mut self.is_failure_reported, true);
-        let why = "the client has not completed the handshake. Check that it trusts this member's certificate";
-        has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
+        let default_reason =
+            "the client has not completed the handshake. Check that it trusts this member's certificate";
+        has_failed.then(|| self.failure.take().unwrap_or_else(|| default_reason.to_owned()))
     }
 
     /// Decrypts received bytes, and passes the plaintext to `consume`. After an error, [`Session::take_output`]
@@ -191,9 +193,9 @@ impl Session {
             }
             // The reader returns the plaintext of one record at a time.
             let mut reader = self.connection.reader();
-            while let Ok(plain @ [_, ..]) = reader.fill_buf() {
-                let length = plain.len();
-                consume(plain);
+            while let Ok(plaintext @ [_, ..]) = reader.fill_buf() {
+                let length = plaintext.len();
+                consume(plaintext);
                 reader.consume(length);
                 self.records.count_record_with_data();
             }
@@ -216,11 +218,11 @@ impl Session {
     }
 
     /// Queues plaintext for [`Session::take_output`].
-    pub fn send(&mut self, plain: &[u8]) {
-        if self.unsent.len() + plain.len() < RECORD_BYTES {
-            self.unsent.extend_from_slice(plain);
+    pub fn send(&mut self, plaintext: &[u8]) {
+        if self.unsent.len() + plaintext.len() < RECORD_BYTES {
+            self.unsent.extend_from_slice(plaintext);
         } else {
-            self.encrypt(plain);
+            self.encrypt(plaintext);
         }
     }
 
@@ -269,8 +271,8 @@ fn parse_chain(chain: &[CertificateDer<'_>]) -> Vec<Certificate> {
 
 /// The earliest expiry time in `chain` at or after the Unix time `from`, or 0 if there is none.
 fn next_expiry(chain: &[Certificate], from: u64) -> u64 {
-    let ends = chain.iter().map(|certificate| certificate.not_after);
-    ends.filter(|end| *end >= from).min().unwrap_or(0)
+    let expiries = chain.iter().map(|certificate| certificate.not_after);
+    expiries.filter(|expiry| *expiry >= from).min().unwrap_or(0)
 }
 
 #[cfg(test)]

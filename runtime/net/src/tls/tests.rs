@@ -72,9 +72,11 @@ impl Fixture {
         while client.wants_write() {
             let mut sent = Vec::new();
             client.write_tls(&mut sent).unwrap();
-            session.receive(&sent, |plain| arrived.extend_from_slice(plain)).map_err(|error| error.to_string())?;
-            let answer = session.take_output();
-            let mut unread = &answer[..];
+            session
+                .receive(&sent, |plaintext| arrived.extend_from_slice(plaintext))
+                .map_err(|error| error.to_string())?;
+            let response = session.take_output();
+            let mut unread = &response[..];
             while !unread.is_empty() {
                 client.read_tls(&mut unread).unwrap();
                 client.process_new_packets().unwrap();
@@ -176,18 +178,36 @@ fn bad_files_do_not_replace_good_ones() {
     type Change = fn(&Fixture);
     let cases: [(Change, &str); 11] = [
         (
-            |f| f.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
+            |fixture| fixture.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
             "cert: has expired at 2020-01-01T00:00:00Z",
         ),
-        (|f| f.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)), "cert: is not valid before 2040-01-01"),
-        (|f| f.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "serverAuth"),
-        (|f| f.renew(|params| params.subject_alt_names.clear()), "cert: does not cover localhost"),
-        (|f| fs::write(&f.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(), "key: does not fit"),
-        (|f| fs::remove_file(&f.files.key).unwrap(), "key: cannot be read"),
-        (|f| fs::write(&f.files.certificate, &f.authority.pem()[..200]).unwrap(), "cert: has a damaged certificate"),
-        (|f| write_ca(f, ""), "ca: has no certificate in"),
-        (|f| write_ca(f, f.authority.pem() + &f.authority.pem()[..200]), "ca: has a damaged certificate"),
-        (|f| write_ca(f, fs::read(&f.files.certificate).unwrap()), "ca: has no certificate of an authority"),
+        (
+            |fixture| fixture.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)),
+            "cert: is not valid before 2040-01-01",
+        ),
+        (
+            |fixture| fixture.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            "serverAuth",
+        ),
+        (|fixture| fixture.renew(|params| params.subject_alt_names.clear()), "cert: does not cover localhost"),
+        (
+            |fixture| fs::write(&fixture.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(),
+            "key: does not fit",
+        ),
+        (|fixture| fs::remove_file(&fixture.files.key).unwrap(), "key: cannot be read"),
+        (
+            |fixture| fs::write(&fixture.files.certificate, &fixture.authority.pem()[..200]).unwrap(),
+            "cert: has a damaged certificate",
+        ),
+        (|fixture| write_ca(fixture, ""), "ca: has no certificate in"),
+        (
+            |fixture| write_ca(fixture, fixture.authority.pem() + &fixture.authority.pem()[..200]),
+            "ca: has a damaged certificate",
+        ),
+        (
+            |fixture| write_ca(fixture, fs::read(&fixture.files.certificate).unwrap()),
+            "ca: has no certificate of an authority",
+        ),
         (write_expired_ca, "ca: has no certificate of an authority"),
     ];
     for (change, expected) in cases {
@@ -324,10 +344,10 @@ fn reload_is_rejected_if_the_new_ca_distrusts_the_member_certificate() {
 #[test]
 fn the_parser_does_not_panic_on_corrupted_certificates() {
     let der = Fixture::new().authority.der().to_vec();
-    for at in 0..der.len() {
-        assert!(Certificate::parse(&der[..at].into()).is_none());
+    for position in 0..der.len() {
+        assert!(Certificate::parse(&der[..position].into()).is_none());
         for byte in [0, 1, 0x30, 0x7f, 0x80, 0xa0, 0xff] {
-            Certificate::parse(&[&der[..at], &[byte], &der[at + 1..]].concat().into());
+            Certificate::parse(&[&der[..position], &[byte], &der[position + 1..]].concat().into());
         }
     }
 }

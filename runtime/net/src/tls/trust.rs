@@ -134,8 +134,8 @@ impl TrustStore {
 
 /// A depth-first search from the leaf towards the trusted certificates. A path lists the leaf first.
 ///
-/// The search follows names. It verifies signatures only once a path has reached a trusted certificate, and begins at
-/// that end. So it never computes with a key that an unauthenticated client has chosen.
+/// The search matches issuers by name. It verifies signatures only once a path has reached a trusted certificate, and
+/// begins at that end. So it never computes with a key that an unauthenticated client has chosen.
 struct Search<'a, 'u> {
     trusted: &'a [Certificate],
     intermediates: &'a [Certificate],
@@ -143,7 +143,7 @@ struct Search<'a, 'u> {
     now: UnixTime,
     /// The work so far, in the units of [`WORK_MAX`].
     work: usize,
-    /// The signatures that were verified, because paths share them.
+    /// The results of the signature checks so far. They are cached, because several paths may share a signature.
     signatures: Vec<CheckedSignature<'a>>,
     /// The most informative reason for which a path has failed.
     failure: Option<Error>,
@@ -169,7 +169,8 @@ impl<'a> Search<'a, '_> {
             self.spend(WORK_PER_CANDIDATE).ok()?;
             match self.validate(&[&path[..], &[trusted]].concat()) {
                 Ok(()) => return Some(trusted),
-                // A wrong signature only means that another authority has the same name.
+                // A wrong signature only means that another authority has the same name, so it does not replace an
+                // earlier failure.
                 Err(Error::InvalidCertificate(CertificateError::BadSignature)) if self.failure.is_some() => {}
                 Err(error) => self.failure = Some(error),
             }
@@ -247,7 +248,7 @@ fn possible_issuers<'a>(candidates: &'a [Certificate], certificate: &Certificate
 
 /// The checks that do not depend on an issuer.
 fn check_leaf(leaf: &Certificate, usages: &[Usage], now: UnixTime) -> Result<(), Error> {
-    // These errors have an alert of their own, from which the other side learns the reason.
+    // Each of these two errors has its own TLS alert, from which the other side learns the reason.
     let not_before = UnixTime::since_unix_epoch(Duration::from_secs(leaf.not_before));
     let not_after = UnixTime::since_unix_epoch(Duration::from_secs(leaf.not_after));
     if now < not_before {

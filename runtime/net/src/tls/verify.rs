@@ -49,7 +49,7 @@ pub(super) struct ServerVerifier {
     pub trusted: TrustStore,
 }
 
-/// Why a certificate is refused, in words. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
+/// Why a certificate is rejected, as text. `Debug` prints the bare text, because `rustls` formats errors with `Debug`.
 #[derive(thiserror::Error)]
 #[error("{0}")]
 struct CertificateRejection(String);
@@ -60,9 +60,9 @@ impl fmt::Debug for CertificateRejection {
     }
 }
 
-/// Refuses a certificate. `why` completes a sentence that begins with "the certificate".
-pub(super) fn reject<T>(why: impl fmt::Display) -> Result<T, Error> {
-    Err(CertificateError::Other(OtherError(Arc::new(CertificateRejection(format!("the certificate {why}"))))).into())
+/// Rejects a certificate. `reason` completes a sentence that begins with "the certificate".
+pub(super) fn reject<T>(reason: impl fmt::Display) -> Result<T, Error> {
+    Err(CertificateError::Other(OtherError(Arc::new(CertificateRejection(format!("the certificate {reason}"))))).into())
 }
 
 fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
@@ -70,7 +70,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 }
 
 impl ClientVerifier {
-    /// Checks the certificate of the other side, which has the `role` in the handshake.
+    /// Checks the certificate of the other side. `role` is that side's role in the handshake.
     pub fn verify(
         &self,
         der: &CertificateDer<'_>,
@@ -79,7 +79,7 @@ impl ClientVerifier {
         role: Usage,
     ) -> Result<(), Error> {
         let chain = Chain::parse(der, intermediates)?;
-        // A member with a single certificate uses it in both roles.
+        // A member with a single certificate uses it both as a client and as a server.
         let has_both_roles = self.peers.as_ref().is_some_and(|rules| rules.dialing_pair.is_none());
         let usages: &[Usage] = if has_both_roles { &[Usage::Client, Usage::Server] } else { &[role] };
         if let Some(rules) = &self.peers {
@@ -115,13 +115,14 @@ impl ClientVerifier {
         reject(format_args!("is valid for none of the allowed hosts: {}", self.allowed_hosts.join(", ")))
     }
 
-    /// `trusted` is the certificate at which the path of `chain` ends.
+    /// Fails if a certificate of `chain` is revoked, or `trusted`, the certificate at which its path ends.
     fn check_revocation(&self, chain: &Chain, trusted: &Certificate) -> Result<(), Error> {
         let is_revoked = |certificate: &Certificate| match self.revokes_for_all_issuers {
             true => certificate.serial.has_number_in(&self.revoked),
             false => self.revoked.contains(&certificate.serial),
         };
-        // The other side need not send an intermediate authority that is among the trusted certificates.
+        // `trusted` is checked too, because the other side need not send an intermediate authority that is among the
+        // trusted certificates.
         let is_trusted_revoked = !trusted.is_self_issued() && self.revoked.contains(&trusted.serial);
         if is_trusted_revoked || chain.certificates().any(is_revoked) {
             return Err(CertificateError::Revoked.into());
@@ -299,8 +300,10 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             "the issuer is not in client_ca, or an intermediate certificate is missing".to_owned()
         }
-        Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRejection>() => {
-            why.to_string()
+        Error::InvalidCertificate(CertificateError::Other(OtherError(reason)))
+            if reason.is::<CertificateRejection>() =>
+        {
+            reason.to_string()
         }
         Error::InvalidCertificate(
             CertificateError::UnsupportedSignatureAlgorithmContext { .. }

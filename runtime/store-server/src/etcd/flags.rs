@@ -1,4 +1,4 @@
-//! Reads the values of etcd's flags from a command line, from variables or from a YAML file.
+//! Reads the values of etcd's flags from a command line, from environment variables or from a YAML file.
 
 use super::table::{Flag, Treatment};
 use iosdb_config::{ConfigError, closest_name, read_file};
@@ -10,14 +10,15 @@ use yaml_rust2::{Yaml, YamlLoader};
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     values: BTreeMap<&'static str, Value>,
-    /// Variables and keys of the file that are no flags. As in etcd, they are no error: Kubernetes sets `ETCD_PORT`.
+    /// Environment variables and YAML keys that match no flag. As in etcd, they are not an error, because Kubernetes
+    /// sets variables such as `ETCD_PORT`.
     pub unknown: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
 struct Value {
     text: String,
-    /// The flag, variable or key as the user has written it.
+    /// The name of the flag, environment variable or YAML key as the user wrote it, for error messages.
     source: String,
 }
 
@@ -26,18 +27,19 @@ fn error(source: &str, message: impl ToString) -> ConfigError {
 }
 
 impl Flags {
-    /// `words` is the command line without the program. Flags override variables.
-    pub fn read(words: &[String], variables: &[(String, String)]) -> Result<Self, ConfigError> {
+    /// Reads the flags. `arguments` is the command line without the name of the binary, and overrides the environment
+    /// `variables`. As in etcd, `--config-file` replaces both.
+    pub fn read(arguments: &[String], variables: &[(String, String)]) -> Result<Self, ConfigError> {
         let mut flags = Self::default();
         for (variable, text) in variables {
             let Some(name) = variable.strip_prefix("ETCD_") else { continue };
-            // Images use `ETCD_VERSION` for the number of their release.
+            // Container images set `ETCD_VERSION` to their release number, which must not be taken for `--version`.
             match Flag::find(&name.to_lowercase().replace('_', "-")).filter(|flag| flag.name != "version") {
                 Some(flag) => flags.set(flag, text, variable)?,
                 None => flags.unknown.push(variable.clone()),
             }
         }
-        flags.read_words(words)?;
+        flags.read_arguments(arguments)?;
         if flags.is_on("help") || flags.is_on("h") || flags.is_on("version") {
             return Ok(flags);
         }
@@ -46,25 +48,27 @@ impl Flags {
             flags.values.insert("config-file", path);
         }
         match Flag::all().find(|flag| flag.treatment == Treatment::Rejected && flags.text(flag.name) != flag.default) {
-            Some(flag) => Err(flags.error(flag.name, format!("Ios does not support this. {}", flag.note))),
+            Some(flag) => Err(flags.error(flag.name, format!("Ios does not support this. {}", flag.description))),
             None => Ok(flags),
         }
     }
 
-    fn read_words(&mut self, words: &[String]) -> Result<(), ConfigError> {
-        if let Some(command @ ("grpc-proxy" | "gateway")) = words.first().map(String::as_str) {
+    fn read_arguments(&mut self, arguments: &[String]) -> Result<(), ConfigError> {
+        if let Some(command @ ("grpc-proxy" | "gateway")) = arguments.first().map(String::as_str) {
             return Err(error(command, "Ios has no such command. Run it with etcd's own program, in front of Ios"));
         }
-        let mut words = words.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            let (source, text) = word.split_once('=').map_or((word, None), |(source, text)| (source, Some(text)));
+        let mut arguments = arguments.iter().map(String::as_str);
+        while let Some(argument) = arguments.next() {
+            let (source, text) =
+                argument.split_once('=').map_or((argument, None), |(source, text)| (source, Some(text)));
             let name = source.strip_prefix("--").or(source.strip_prefix('-'));
             let flag = name.and_then(Flag::find).ok_or_else(|| {
-                let near = name.and_then(|name| closest_name(name, Flag::all().map(|flag| flag.name)));
-                let hint = near.map_or("see `ios etcd --help`".to_owned(), |near| format!("did you mean --{near}?"));
+                let closest = name.and_then(|name| closest_name(name, Flag::all().map(|flag| flag.name)));
+                let hint =
+                    closest.map_or("see `ios etcd --help`".to_owned(), |closest| format!("did you mean --{closest}?"));
                 error(source, format!("not a flag of etcd; {hint}"))
             })?;
-            let text = text.or_else(|| if flag.is_boolean() { Some("true") } else { words.next() });
+            let text = text.or_else(|| if flag.is_boolean() { Some("true") } else { arguments.next() });
             self.set(flag, text.ok_or_else(|| error(source, "needs a value"))?, source)?;
         }
         Ok(())
@@ -72,12 +76,13 @@ impl Flags {
 
     fn from_yaml(path: &str, text: &str) -> Result<Self, ConfigError> {
         let mut flags = Self::default();
-        if let Some(root) = YamlLoader::load_from_str(text).map_err(|why| error(path, why))?.first() {
+        if let Some(root) = YamlLoader::load_from_str(text).map_err(|reason| error(path, reason))?.first() {
             flags.read_section(path, "", root)?;
         }
         Ok(flags)
     }
 
+    /// Reads one mapping of the YAML file. `section` is its key, which is empty at the top level.
     fn read_section(&mut self, path: &str, section: &str, entries: &Yaml) -> Result<(), ConfigError> {
         for (key, value) in entries.as_hash().ok_or_else(|| error(path, "expected lines such as `name: value`"))? {
             let key = scalar(key).unwrap_or_default();
@@ -95,7 +100,7 @@ impl Flags {
                 _ => String::new(),
             };
             let items: Option<Vec<_>> =
-                value.as_vec().map_or(std::slice::from_ref(value), |it| it).iter().map(scalar).collect();
+                value.as_vec().map_or(std::slice::from_ref(value), |list| list).iter().map(scalar).collect();
             match (Flag::find(&name), items.map(|items| items.join(","))) {
                 (Some(flag), Some(text)) => self.set(flag, &text, &source)?,
                 (Some(_), None) => return Err(error(&source, "expected a value or a list of values")),
@@ -119,18 +124,21 @@ impl Flags {
         Ok(())
     }
 
-    /// A line for the log about each flag that has no effect.
-    pub fn needless(&self) -> impl Iterator<Item = String> {
+    /// Returns a log line for each flag that is set but has no effect.
+    pub fn ignored_flag_messages(&self) -> impl Iterator<Item = String> {
         let flags = Flag::all().filter(|flag| flag.treatment == Treatment::Needless);
-        flags.filter_map(|flag| Some(format!("{} has no effect. {}", self.values.get(flag.name)?.source, flag.note)))
+        flags.filter_map(|flag| {
+            Some(format!("{} has no effect. {}", self.values.get(flag.name)?.source, flag.description))
+        })
     }
 
+    /// Returns the value of the flag if the user has set it.
     pub fn given(&self, name: &str) -> Option<&str> {
         debug_assert!(Flag::find(name).is_some(), "{name} is not in the table");
         self.values.get(name).map(|value| &*value.text)
     }
 
-    /// The value or the default.
+    /// Returns the value of the flag, or its default.
     pub fn text(&self, name: &str) -> &str {
         self.given(name).unwrap_or_else(|| Flag::find(name).expect("the flag is in the table").default)
     }
@@ -152,17 +160,17 @@ impl Flags {
     }
 
     pub(super) fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<T, ConfigError> {
-        let chosen = choices.iter().find(|(word, _)| *word == self.text(name)).map(|(_, value)| *value);
-        let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-        chosen.ok_or_else(|| self.error(name, format!("must be one of {}", words.join(", "))))
+        let chosen = choices.iter().find(|(label, _)| *label == self.text(name)).map(|(_, value)| *value);
+        let labels: Vec<_> = choices.iter().map(|(label, _)| *label).collect();
+        chosen.ok_or_else(|| self.error(name, format!("must be one of {}", labels.join(", "))))
     }
 
-    /// A duration as Go writes it. A whole number alone has the unit `bare_unit`.
+    /// Parses a duration in Go's syntax, such as `1h30m`. An integer without a unit has the unit `bare_unit`.
     pub(super) fn duration(&self, name: &str, bare_unit: &str) -> Result<Nanos, ConfigError> {
         let text = self.text(name);
         let unit = if text.parse::<u64>().is_ok() { bare_unit } else { "" };
-        let why = || format!("{text:?} is not a duration such as 500ms or 1h30m");
-        parse_duration(&format!("{text}{unit}")).ok_or_else(|| self.error(name, why()))
+        let message = || format!("{text:?} is not a duration such as 500ms or 1h30m");
+        parse_duration(&format!("{text}{unit}")).ok_or_else(|| self.error(name, message()))
     }
 
     /// An error that says where the flag was set.
@@ -186,9 +194,10 @@ pub(super) fn parse_duration(mut text: &str) -> Option<Nanos> {
         [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.), ("m", 60.), ("h", 3600.)];
     let mut seconds = 0.;
     while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|it: char| !it.is_ascii_digit() && it != '.')?);
-        let (unit, length) = UNITS.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
-        seconds += number.parse::<f64>().ok()? * length;
+        let (number, rest) =
+            text.split_at(text.find(|character: char| !character.is_ascii_digit() && character != '.')?);
+        let (unit, unit_seconds) = UNITS.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
+        seconds += number.parse::<f64>().ok()? * unit_seconds;
         text = &rest[unit.len()..];
     }
     Some(Nanos(i64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_nanos()).ok()?.cast_unsigned()))

@@ -1,4 +1,4 @@
-//! Translates etcd's flags for the log.
+//! Translates etcd's logging flags.
 
 use super::Flags;
 use iosdb_config::ConfigError;
@@ -14,7 +14,7 @@ pub struct LogSettings {
     pub rotation: Option<Rotation>,
 }
 
-/// When a log file is set aside, and how long it is kept then. `None` is no limit.
+/// The size at which a log file is rotated, and limits on the number and age of old files. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rotation {
     pub bytes: u64,
@@ -22,6 +22,7 @@ pub struct Rotation {
     pub age: Option<Duration>,
 }
 
+/// The default of `maxsize`, as in etcd.
 const MEBIBYTES_DEFAULT: u64 = 100;
 
 impl Flags {
@@ -44,7 +45,7 @@ impl Flags {
     fn rotation(&self) -> Result<Rotation, ConfigError> {
         const FLAG: &str = "log-rotation-config-json";
         let settings: serde_json::Map<_, _> =
-            serde_json::from_str(self.given(FLAG).unwrap_or("{}")).map_err(|why| self.error(FLAG, why))?;
+            serde_json::from_str(self.given(FLAG).unwrap_or("{}")).map_err(|reason| self.error(FLAG, reason))?;
         let limit = |name: &str| match settings.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)) {
             None => Ok(None),
             Some((_, value)) => match value.as_u64().and_then(|number| u32::try_from(number).ok()) {

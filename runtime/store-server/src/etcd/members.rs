@@ -1,4 +1,4 @@
-//! The members in `--initial-cluster`.
+//! Translates `--initial-cluster` and the other flags that describe the members.
 
 use super::{Flags, ports::parse_url};
 use iosdb_config::ConfigError;
@@ -31,7 +31,8 @@ impl Peer {
     }
 }
 
-/// Members by their ids. The parser numbers them by their names, because each member may list them in another order.
+/// The members by id. The parser assigns ids in the order of the names, because each member's flags may list the
+/// members in a different order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InitialCluster(pub BTreeMap<NodeId, Peer>);
 
@@ -77,22 +78,24 @@ impl Flags {
             return Err(self.error("name", "must contain neither a comma nor an equals sign"));
         }
         let entries: Vec<_> = self.list(ADVERTISED).map(|url| format!("{name}={url}")).collect();
-        let alone: InitialCluster = entries.join(",").parse().map_err(|why| self.error(ADVERTISED, why))?;
-        Ok(alone.0[&NodeId(0)].clone())
+        let single_member: InitialCluster =
+            entries.join(",").parse().map_err(|reason| self.error(ADVERTISED, reason))?;
+        Ok(single_member.0[&NodeId(0)].clone())
     }
 
-    /// The members of `--initial-cluster`, and which of them this one is.
+    /// Returns the id of this member, and all members of `--initial-cluster`.
     pub fn initial_cluster(&self) -> Result<(NodeId, InitialCluster), ConfigError> {
         let own = self.own_peer()?;
-        let error = |why: String| self.error("initial-cluster", why);
+        let error = |reason: String| self.error("initial-cluster", reason);
         let Some(text) = self.given("initial-cluster") else {
             return Ok((NodeId(0), InitialCluster([(NodeId(0), own)].into())));
         };
         let cluster: InitialCluster = text.parse().map_err(error)?;
         let found = cluster.0.iter().find(|(_, peer)| peer.name == own.name);
         let (id, listed) = found.ok_or_else(|| error(format!("lacks this member, whose --name is {}", own.name)))?;
-        // One flag may have a host's name where the other has its address, and names may not resolve yet. But two
-        // processes with the same name are a common mistake, and then one of them advertises another member's URL.
+        // This member's own URLs are not compared, because one flag may have a host name where the other has an IP
+        // address, and names may not resolve yet. But starting two processes with the same name is a common mistake,
+        // and then one of them advertises another member's URL.
         match cluster.0.values().find(|peer| *peer != listed && peer.urls.contains(&own.urls[0])) {
             Some(other) => Err(error(format!("gives {} to {}, but --name is {}", own.urls[0], other.name, own.name))),
             None => Ok((*id, cluster)),

@@ -1,6 +1,6 @@
 //! Translates the flags of etcd into the settings of Ios. [`table`] lists all flags.
 //!
-//! Variables such as `IOS_NODE_MEMORY` apply too, and override flags.
+//! Environment variables of Ios, such as `IOS_NODE_MEMORY`, also apply, and override the flags.
 
 mod flags;
 mod log;
@@ -33,6 +33,7 @@ const PROGRESS_INTERVAL_MIN: Nanos = Nanos::millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Nanos = Nanos::secs(600);
 
 impl Flags {
+    /// The data directory.
     pub fn data(&self) -> PathBuf {
         self.given("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
     }
@@ -40,10 +41,11 @@ impl Flags {
     /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
     pub fn cluster_file(&self, id: NodeId, cluster: &InitialCluster) -> Result<ClusterFile, ConfigError> {
         let mut file = self.settings()?;
-        let draft =
+        let spec =
             ConfigurationSpec { members: cluster.0.keys().copied().collect(), ..file.configuration.spec().clone() };
-        file.configuration = Configuration::new(draft).map_err(|why| self.error("initial-cluster", why))?;
-        (file.members, file.options.addresses) = Default::default();
+        file.configuration = Configuration::new(spec).map_err(|reason| self.error("initial-cluster", reason))?;
+        file.members = Default::default();
+        file.options.addresses = Default::default();
         for (member, peer) in &cluster.0 {
             file.members.push(MemberConfig { id: *member, peer: peer.address(), ..MemberConfig::default() });
             file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
@@ -51,35 +53,38 @@ impl Flags {
         if variables().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
             raise_request_limit(&mut file, self.number("max-request-bytes")?);
         }
-        // A member that cannot afford its settings reports that when it starts.
-        let affordable = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+        // If the settings do not fit into the member's resources, the error is reported later, when the member starts.
+        let affordable_quota = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
         let quota = u64::try_from(self.number::<i64>("quota-backend-bytes")?).ok();
-        file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable).contains(quota)));
+        file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable_quota).contains(quota)));
         Ok(file)
     }
 
-    /// A warning for each flag that asks for more than `file` gives.
-    pub fn shortfalls(&self, file: &ClusterFile) -> Vec<ConfigError> {
+    /// Returns a warning for each flag that requests more than `file` provides.
+    pub fn unmet_flag_warnings(&self, file: &ClusterFile) -> Vec<ConfigError> {
         let granted = [
             ("max-request-bytes", file.limits.request_bytes as u64),
             ("max-txn-ops", file.limits.transaction_operations as u64),
         ];
-        let lowered = granted.into_iter().filter(|(flag, value)| self.number(flag).is_ok_and(|it: u64| it > *value));
+        let lowered = granted
+            .into_iter()
+            .filter(|(flag, value)| self.number(flag).is_ok_and(|requested: u64| requested > *value));
         let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
         let wal = self.given("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
         lowered
             .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
             .chain(v2)
             .chain(wal)
-            .chain(self.token_shortfall())
+            .chain(self.token_warning())
             .collect()
     }
 
-    /// Members learn the client URLs of the others when they connect.
+    /// Returns the addresses of `peer`. Client URLs are known only for this member: it learns those of the other
+    /// members when they connect.
     fn addresses(&self, peer: &Peer, is_own: bool) -> Result<Addresses, ConfigError> {
         const ADVERTISED: &str = "advertise-client-urls";
         let mut addresses = Addresses {
-            peer: Some(peer.address()).filter(|it| !is_wildcard(it)),
+            peer: Some(peer.address()).filter(|address| !is_wildcard(address)),
             name: Some(peer.name.clone()),
             peer_urls: peer.urls.clone(),
             ..Addresses::default()
@@ -111,13 +116,16 @@ impl Flags {
         let (time, revisions) = match self.choice("auto-compaction-mode", &[("periodic", false), ("revision", true)])? {
             true if self.text(RETENTION) != "0" => match self.number(RETENTION) {
                 Ok(revisions) => (REVISION_MODE_TIME, revisions),
-                // etcd takes the nanoseconds of a duration for revisions, so it never compacts.
+                // etcd accepts a duration here and treats its nanoseconds as a number of revisions, so it never
+                // compacts.
                 Err(error) => self.duration(RETENTION, "h").map(|_| (Nanos::ZERO, 0)).or(Err(error))?,
             },
             _ => (self.duration(RETENTION, "h")?, 0),
         };
-        let duration = |flag, unit, variable| self.duration(flag, unit).map(|it| (flag, variable, it.to_string()));
-        let number = |flag, max, variable| self.number(flag).map(|it: usize| (flag, variable, it.min(max).to_string()));
+        let duration =
+            |flag, unit, variable| self.duration(flag, unit).map(|value| (flag, variable, value.to_string()));
+        let number =
+            |flag, max, variable| self.number(flag).map(|value: usize| (flag, variable, value.min(max).to_string()));
         let mut settings = vec![
             duration("heartbeat-interval", "ms", "IOS_TIMING_HEARTBEAT")?,
             duration("election-timeout", "ms", "IOS_TIMING_ELECTION_TIMEOUT")?,
@@ -131,7 +139,8 @@ impl Flags {
             settings.push(("unsafe-no-fsync", "IOS_UNSAFE_PERSISTENCE", "none".to_owned()));
         }
         let mut variables = variables();
-        if let Some((name, _)) = variables.iter().find(|it| it.0.starts_with("IOS_TLS_") || it.0 == "IOS_NODE_REPLACE")
+        if let Some((name, _)) =
+            variables.iter().find(|variable| variable.0.starts_with("IOS_TLS_") || variable.0 == "IOS_NODE_REPLACE")
         {
             let message = "applies only to `ios serve`; see `ios etcd --help`".to_owned();
             return Err(ConfigError { file: name.clone(), line: None, message });
@@ -153,13 +162,15 @@ impl Flags {
     }
 }
 
-/// In etcd a high limit costs nothing, so many command lines have one. Here its buffers may take half of the quota.
+/// Raises the limit on the size of a request towards `wanted`. In etcd a high limit costs nothing, so many command
+/// lines set one. In Ios the buffers for large requests reduce the quota, so the limit rises only as far as leaves half
+/// of the quota.
 fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
     let quota = |file: &ClusterFile| file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
-    let usual = file.limits.request_bytes;
-    let usual_quota = quota(file);
+    let original_limit = file.limits.request_bytes;
+    let original_quota = quota(file);
     file.limits.request_bytes = wanted.min(REQUEST_BYTES_MAX);
-    while file.limits.request_bytes > usual && quota(file) < usual_quota / 2 {
-        file.limits.request_bytes = file.limits.request_bytes.saturating_sub(1 << 20).max(usual);
+    while file.limits.request_bytes > original_limit && quota(file) < original_quota / 2 {
+        file.limits.request_bytes = file.limits.request_bytes.saturating_sub(1 << 20).max(original_limit);
     }
 }

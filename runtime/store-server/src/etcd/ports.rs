@@ -19,11 +19,11 @@ pub struct Ports {
     pub token_ttl: Option<TokenTtl>,
     pub peers: Vec<Port>,
     pub peer_tls: Option<TlsSettings>,
-    /// Lines for the log about flags that protect less than their names say.
+    /// Warnings for the log about flags that protect less than their names suggest.
     pub warnings: Vec<ConfigError>,
 }
 
-/// A certificate that `--auto-tls` or `--peer-auto-tls` asks for.
+/// A self-signed certificate to generate for `--auto-tls` or `--peer-auto-tls`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AutoTls {
     Clients { hosts: Vec<String>, years: u32 },
@@ -41,7 +41,7 @@ pub(super) fn parse_url(url: &str) -> Result<Port, String> {
     let (scheme, address) = url.split_once("://").ok_or_else(invalid)?;
     let is_valid = match scheme {
         "unix" | "unixs" => !address.is_empty(),
-        // Test libraries listen at port 0 if nobody is going to connect.
+        // Accept port 0, which test libraries use if nothing is going to connect.
         "http" | "https" => {
             check_address(&address.strip_suffix(":0").map_or(address.into(), |host| format!("{host}:1"))).is_ok()
         }
@@ -54,10 +54,11 @@ pub(super) fn parse_url(url: &str) -> Result<Port, String> {
 }
 
 impl Flags {
-    /// `needs_peer_tls` says whether the URL of a member asks for TLS, apart from those at which this one listens.
+    /// Translates the flags for ports and TLS. `needs_peer_tls` says whether any member's peer URL requires TLS; the
+    /// URLs that this member listens on are checked here. `generate` creates self-signed certificates.
     pub fn ports(&self, needs_peer_tls: bool, generate: Generate<'_>) -> Result<Ports, ConfigError> {
         let (etcd, metrics) = self.client_ports()?;
-        let peers = self.listen("listen-peer-urls")?;
+        let peers = self.listen_ports("listen-peer-urls")?;
         let has_tls = etcd.iter().chain(&metrics).any(|port| port.scheme != Scheme::Plaintext);
         if let Some(name) = self.first_set(&CLIENT_CHECKS).filter(|_| !has_tls) {
             return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
@@ -75,8 +76,8 @@ impl Flags {
             }));
         }
         if peer_tls.as_ref().is_some_and(|tls| tls.ca.is_none() && tls.generated.is_none()) {
-            let why = "is not set, so callers need no certificate. Dialed members need one that the system trusts";
-            warnings.push(self.error("peer-trusted-ca-file", why));
+            let message = "is not set, so callers need no certificate. Dialed members need one that the system trusts";
+            warnings.push(self.error("peer-trusted-ca-file", message));
         }
         if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
             warnings.push(self.error("initial-advertise-peer-urls", "is http, but --listen-peer-urls requires TLS"));
@@ -106,19 +107,22 @@ impl Flags {
 
     /// The ports that serve everything, and those that serve only health checks and metrics.
     fn client_ports(&self) -> Result<(Vec<Port>, Vec<Port>), ConfigError> {
-        let mut etcd = self.listen("listen-client-urls")?;
-        let mut metrics = self.listen("listen-metrics-urls")?;
-        // Without the gateway, no key can be reached at these URLs of etcd, so they may lack TLS.
+        let mut etcd = self.listen_ports("listen-client-urls")?;
+        let mut metrics = self.listen_ports("listen-metrics-urls")?;
+        // With the gRPC gateway off, etcd serves no keys at its HTTP URLs, so users may run them without TLS. They must
+        // then serve only health checks and metrics in Ios too.
         let for_http = if self.is_on("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
-        for_http.extend(self.listen("listen-client-http-urls")?);
+        for_http.extend(self.listen_ports("listen-client-http-urls")?);
         Ok((merge(etcd), merge(metrics)))
     }
 
+    /// Returns the first of these flags that is set to something other than `false`.
     fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
         names.iter().copied().find(|name| self.given(name).is_some_and(|value| value != "false"))
     }
 
-    /// A flag that asks for a check of peers permits a port without that check only on loopback, with a warning.
+    /// Handles flags that request peer authentication while some port would not authenticate peers. That is a warning
+    /// if all such ports are local (loopback or Unix sockets), and otherwise an error.
     fn check_peer_ports(&self, ports: &[Port], tls: Option<&TlsSettings>) -> Result<Option<ConfigError>, ConfigError> {
         let has_tls_port = ports.iter().any(|port| port.scheme == Scheme::Tls);
         let authority = self.first_set(&["peer-trusted-ca-file"]).filter(|_| has_tls_port);
@@ -128,25 +132,27 @@ impl Flags {
             return Err(self.error("peer-trusted-ca-file", "is needed to check the certificates of members"));
         }
         let mut unchecked = ports.iter().filter(|port| !has_authority || port.scheme != Scheme::Tls);
-        if let Some(Port { address, .. }) = unchecked.clone().find(|it| !it.is_unix && !is_loopback(&it.address)) {
-            let why = format!(
+        if let Some(Port { address, .. }) = unchecked.clone().find(|port| !port.is_unix && !is_loopback(&port.address))
+        {
+            let message = format!(
                 "would check nobody at {address}; use https:// URLs with --peer-cert-file, --peer-key-file and \
                  --peer-trusted-ca-file, or remove the flag"
             );
-            return Err(self.error(name, why));
+            return Err(self.error(name, message));
         }
-        let why = |port: &Port| {
+        let message = |port: &Port| {
             format!("checks nobody at {}, so any program on this machine can act as a member", port.address)
         };
-        Ok(unchecked.next().map(|port| self.error(name, why(port))))
+        Ok(unchecked.next().map(|port| self.error(name, message(port))))
     }
 
     pub(super) fn urls(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
-        self.list(name).map(|url| parse_url(url).map_err(|why| self.error(name, why))).collect()
+        self.list(name).map(|url| parse_url(url).map_err(|reason| self.error(name, reason))).collect()
     }
 
-    /// As in Go, `localhost` means IPv4, and a wildcard means both IPv4 and IPv6.
-    fn listen(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
+    /// Returns the ports of a flag with listen URLs. As in Go, `localhost` means IPv4, and a wildcard means both IPv4
+    /// and IPv6.
+    fn listen_ports(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
         let mut ports = self.urls(name)?;
         for Port { address, .. } in ports.iter_mut().filter(|port| !port.is_unix) {
             *address = match address.rsplit_once(':') {
@@ -170,7 +176,8 @@ impl Flags {
             let years = years.ok_or_else(|| self.error(VALIDITY, "must be at least one year"))?;
             let ports = [self.urls("listen-client-urls")?, self.urls("advertise-client-urls")?].concat();
             let hosts = ports.iter().filter(|port| !port.is_unix).map(|port| host_of(&port.address).to_owned());
-            generate(AutoTls::Clients { hosts: hosts.collect(), years }).map_err(|why| self.error("auto-tls", why))
+            generate(AutoTls::Clients { hosts: hosts.collect(), years })
+                .map_err(|reason| self.error("auto-tls", reason))
         };
         Ok(TlsSettings {
             ca,
@@ -184,8 +191,9 @@ impl Flags {
 
     fn peer_tls(&self, ports: &[Port], generate: Generate<'_>) -> Result<TlsSettings, ConfigError> {
         const DIALING: [&str; 2] = ["peer-client-cert-file", "peer-client-key-file"];
-        let own =
-            self.own_certificate("peer-", || generate(AutoTls::Peers).map_err(|why| self.error("peer-auto-tls", why)))?;
+        let own = self.own_certificate("peer-", || {
+            generate(AutoTls::Peers).map_err(|reason| self.error("peer-auto-tls", reason))
+        })?;
         // No authority has signed the generated certificates of the other members.
         let ca = self.given("peer-trusted-ca-file").filter(|_| own.generated.is_none()).map(PathBuf::from);
         let dialing_pair = match self.first_set(&DIALING).filter(|_| own.generated.is_none()) {
@@ -209,8 +217,9 @@ impl Flags {
         })
     }
 
-    /// Either end may open a link. So a member that has moved to TLS leaves it to the others to dial, and cannot be
-    /// talked into plaintext by an old URL. A joiner must dial, so it follows a list that has its own `https` URL.
+    /// Decides which peers may be dialed without TLS. Either side may open a link. So a member that has moved to TLS
+    /// lets the plaintext members dial it, and an old `http` URL cannot downgrade it to plaintext. A joining member
+    /// must dial, so it uses the `http` URLs in `--initial-cluster` if that list has its own `https` URL.
     fn plaintext(&self, ports: &[Port]) -> Result<Plaintext, ConfigError> {
         if !self.own_peer()?.is_https() && ports.iter().any(|port| port.scheme == Scheme::Plaintext) {
             return Ok(Plaintext::Anywhere);
@@ -223,7 +232,8 @@ impl Flags {
         })
     }
 
-    /// The settings that both kinds of port have. Their flags differ by `prefix`. As in etcd, given files win.
+    /// Returns the TLS settings that client ports and peer ports have in common. Their flags differ only by `prefix`.
+    /// As in etcd, certificate files take precedence over `--auto-tls`.
     fn own_certificate(
         &self,
         prefix: &str,
@@ -243,13 +253,14 @@ impl Flags {
         self.given(name).map(PathBuf::from).ok_or_else(|| self.error(name, "is needed for a URL with TLS"))
     }
 
-    /// As in Go, `cipher-suites` does not apply to TLS 1.3, and the names for ChaCha20 may lack their hash.
+    /// Returns the cipher suites that the flags exclude. As in Go, `cipher-suites` does not apply to TLS 1.3, and the
+    /// names of ChaCha20 suites may omit the hash.
     fn disabled_suites(&self) -> Result<Vec<&'static str>, ConfigError> {
         let version = |name| self.choice(name, &[("TLS1.2", 2), ("TLS1.3", 3)]);
         let versions = version("tls-min-version")?..=version("tls-max-version")?;
         let is_listed = |suite: &str| {
-            let is_meant = |name: &str| matches!(suite.strip_prefix(name), Some("" | "_SHA256"));
-            self.given("cipher-suites").is_none() || self.list("cipher-suites").any(is_meant)
+            let names_suite = |name: &str| matches!(suite.strip_prefix(name), Some("" | "_SHA256"));
+            self.given("cipher-suites").is_none() || self.list("cipher-suites").any(names_suite)
         };
         let (enabled, disabled): (Vec<_>, _) = cipher_suites().partition(|suite| match suite.starts_with("TLS13_") {
             true => versions.contains(&3),

@@ -6,13 +6,15 @@ use Treatment::{Honoured, Needless, Rejected};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
     Honoured,
-    /// Accepted, with a line in the log.
+    /// The flag is accepted but has no effect, and the log says so.
     Needless,
-    /// An error, unless the flag has its default value. No flag that restricts access is ever needless.
+    /// The flag is an error, unless it has its default value. An unsupported flag that restricts access must be
+    /// rejected and never ignored.
     Rejected,
 }
 
-/// Each flag is `name` or `name=default`. A flag with the default `true` or `false` needs no value.
+/// Each row has a treatment, a space-separated list of flags, and their description. Each flag is `name` or
+/// `name=default`. A flag with the default `true` or `false` needs no value.
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
@@ -105,18 +107,18 @@ pub(super) struct Flag {
     pub name: &'static str,
     pub default: &'static str,
     pub treatment: Treatment,
-    pub note: &'static str,
+    pub description: &'static str,
 }
 
 impl Flag {
     pub fn all() -> impl Iterator<Item = Self> + Clone {
-        TABLE.iter().flat_map(|&(treatment, flags, note)| {
+        TABLE.iter().flat_map(|&(treatment, flags, description)| {
             let flags = flags.split(' ').map(|flag| flag.split_once('=').unwrap_or((flag, "")));
-            flags.map(move |(name, default)| Self { name, default, treatment, note })
+            flags.map(move |(name, default)| Self { name, default, treatment, description })
         })
     }
 
-    /// Many flags have lost the prefix `experimental-` in 3.6, so it is optional.
+    /// Looks up a flag. The prefix `experimental-` is optional, because etcd 3.6 removed it from many flags.
     pub fn find(name: &str) -> Option<Self> {
         let name = name.strip_prefix("experimental-").unwrap_or(name);
         Self::all().find(|flag| flag.name == name)
@@ -127,7 +129,7 @@ impl Flag {
     }
 }
 
-/// The text of `--help`. Each flag begins a line, where test libraries look for it.
+/// The text of `--help`. Each flag is at the start of a line, because test libraries search for it there.
 pub fn help() -> String {
     let mut text = "Run a member of Ios with the flags, ETCD_* variables or configuration file of etcd\n\n\
                     Usage: etcd [FLAGS]\n       ios etcd [FLAGS]\n"
@@ -138,9 +140,9 @@ pub fn help() -> String {
             Needless => "\nNeedless, and without effect:\n",
             Rejected => "\nRefused, except with the value shown:\n",
         };
-        for (_, flags, note) in rows {
+        for (_, flags, description) in rows {
             text.extend(flags.split(' ').map(|flag| format!("  --{flag}\n")));
-            text += &format!("      {note}\n");
+            text += &format!("      {description}\n");
         }
     }
     text

@@ -6,13 +6,15 @@ use iosdb_gateway::TokenTtl;
 use iosdb_net::tls::{GeneratedPair, Plaintext};
 use std::fs;
 
-/// Words that begin with `ETCD_` are variables.
+/// Parses a command line, in which arguments that begin with `ETCD_` stand for environment variables.
 fn read(line: &str) -> Result<Flags, ConfigError> {
-    let (variables, words): (Vec<_>, Vec<_>) =
-        line.split_whitespace().map(String::from).partition(|it| it.starts_with("ETCD_"));
-    let variables =
-        variables.iter().map(|it| it.split_once('=').unwrap()).map(|(name, value)| (name.into(), value.into()));
-    Flags::read(&words, &variables.collect::<Vec<_>>())
+    let (variables, arguments): (Vec<_>, Vec<_>) =
+        line.split_whitespace().map(String::from).partition(|argument| argument.starts_with("ETCD_"));
+    let variables = variables
+        .iter()
+        .map(|variable| variable.split_once('=').unwrap())
+        .map(|(name, value)| (name.into(), value.into()));
+    Flags::read(&arguments, &variables.collect::<Vec<_>>())
 }
 
 fn translate(line: &str) -> Result<(NodeId, ClusterFile, Ports), ConfigError> {
@@ -27,7 +29,7 @@ fn flags_have_one_dash_or_two_and_override_variables() {
     let flags =
         read("ETCD_NAME=a ETCD_DATA_DIR= ETCD_PORT=1 -unsafe-no-fsync -name b --experimental-max-learners=2").unwrap();
     assert_eq!((flags.data(), flags.is_on("unsafe-no-fsync")), ("b.etcd".into(), true));
-    assert_eq!((flags.needless().count(), flags.unknown.concat()), (1, "ETCD_PORT".into()));
+    assert_eq!((flags.ignored_flag_messages().count(), flags.unknown.concat()), (1, "ETCD_PORT".into()));
 }
 
 #[test]
@@ -39,7 +41,7 @@ fn a_file_replaces_flags_and_variables() {
     };
     let flags = read("wal-dir:\nproxy: off\npeer-transport-security:\n  key-file: k\n  allowed-cn: [a, b]\n").unwrap();
     assert_eq!(flags.data(), PathBuf::from("default.etcd"));
-    assert_eq!(["key-file", "peer-key-file", "peer-cert-allowed-cn"].map(|it| flags.text(it)), ["", "k", "a,b"]);
+    assert_eq!(["key-file", "peer-key-file", "peer-cert-allowed-cn"].map(|name| flags.text(name)), ["", "k", "a,b"]);
     for text in ["client-transport-security: {allowed-cn: a}", "peer-transport-security: {unknown: true}", "[", "a"] {
         assert!(read(text).is_err(), "{text}");
     }
@@ -73,9 +75,10 @@ fn retention_is_in_hours_a_duration_or_in_revisions() {
 
 #[test]
 fn versions_and_cipher_suites_restrict_tls() {
-    let enabled = |more| {
-        let ports =
-            translate(&format!("--listen-metrics-urls https://h:1 --cert-file c --key-file k {more}")).unwrap().2;
+    let enabled = |extra_flags| {
+        let ports = translate(&format!("--listen-metrics-urls https://h:1 --cert-file c --key-file k {extra_flags}"))
+            .unwrap()
+            .2;
         let disabled = ports.clients.tls.unwrap().disabled_suites;
         iosdb_net::tls::cipher_suites().filter(|suite| !disabled.contains(suite)).collect::<Vec<_>>()
     };
@@ -85,16 +88,25 @@ fn versions_and_cipher_suites_restrict_tls() {
 }
 
 #[test]
-fn a_check_of_peers_that_checks_nobody_starts_only_on_loopback() {
+fn ineffective_peer_authentication_is_allowed_only_on_loopback() {
     const FILES: &str = "--peer-cert-file c --peer-key-file k";
-    let warnings = |urls: &str, more: &str| {
+    let warnings = |urls: &str, extra_flags: &str| {
         let own = urls.split(',').next().unwrap();
-        let line =
-            format!("--peer-client-cert-auth --listen-peer-urls {urls} --initial-advertise-peer-urls {own} {more}");
-        Some(translate(&line).ok()?.2.warnings.iter().filter(|it| it.message.contains("checks nobody")).count())
+        let line = format!(
+            "--peer-client-cert-auth --listen-peer-urls {urls} --initial-advertise-peer-urls {own} {extra_flags}"
+        );
+        Some(
+            translate(&line)
+                .ok()?
+                .2
+                .warnings
+                .iter()
+                .filter(|warning| warning.message.contains("checks nobody"))
+                .count(),
+        )
     };
     let verified = &format!("{FILES} --peer-trusted-ca-file a");
-    for (urls, more, expected) in [
+    for (urls, extra_flags, expected) in [
         ("https://h:1", &verified[..], Some(0)),
         ("http://127.0.0.1:1", verified, Some(1)),
         ("https://h:1,http://localhost:2", verified, Some(1)),
@@ -103,7 +115,7 @@ fn a_check_of_peers_that_checks_nobody_starts_only_on_loopback() {
         ("https://h:1", "--peer-auto-tls --peer-trusted-ca-file a", None),
         ("https://127.0.0.1:1", FILES, None),
     ] {
-        assert_eq!(warnings(urls, more), expected, "{urls} {more}");
+        assert_eq!(warnings(urls, extra_flags), expected, "{urls} {extra_flags}");
     }
 }
 
@@ -118,7 +130,7 @@ fn without_the_gateway_a_url_for_http_serves_only_monitoring() {
 }
 
 #[test]
-fn a_member_with_tls_dials_plaintext_only_by_a_list_that_knows_of_its_move() {
+fn tls_member_dials_plaintext_only_if_initial_cluster_lists_its_https_url() {
     let plaintext = |own: &str, listed: &str| {
         let urls = format!("--listen-peer-urls {own}://a:1 --initial-advertise-peer-urls {own}://a:1");
         let line =
@@ -133,7 +145,7 @@ fn a_member_with_tls_dials_plaintext_only_by_a_list_that_knows_of_its_move() {
 #[test]
 fn tokens_last_as_long_as_the_flags_and_the_store_allow() {
     let ttl = |line: &str| translate(line).unwrap().2.token_ttl.unwrap();
-    let jwt = |more| ttl(&format!("--auth-token jwt,priv-key=Cargo.toml{more}"));
+    let jwt = |options| ttl(&format!("--auth-token jwt,priv-key=Cargo.toml{options}"));
     let fixed = |seconds| TokenTtl::fixed(Nanos::secs(seconds), &fs::read("Cargo.toml").unwrap());
     assert_eq!(["", ",ttl=1s", ",ttl=48h"].map(jwt), [300, 1, 86_400].map(fixed));
     assert_ne!(jwt(""), ttl("--auth-token jwt,priv-key=src/lib.rs"));
@@ -193,9 +205,12 @@ fn the_reference_lists_every_flag() {
     const HEAD: &str = "| flags, with their defaults | in Ios | notes |\n| --- | --- | --- |\n";
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/etcd-flags.md");
     let mut page = fs::read_to_string(path).unwrap().split_inclusive(HEAD).next().unwrap().to_owned();
-    for (treatment, flags, note) in TABLE {
-        page +=
-            &format!("| `{}` | {} | {note} |\n", flags.replace(' ', "`, `"), format!("{treatment:?}").to_lowercase());
+    for (treatment, flags, description) in TABLE {
+        page += &format!(
+            "| `{}` | {} | {description} |\n",
+            flags.replace(' ', "`, `"),
+            format!("{treatment:?}").to_lowercase()
+        );
     }
     expect_file![path].assert_eq(&page);
 }

@@ -1,4 +1,4 @@
-//! Translates etcd's flags for the tokens of logins.
+//! Translates etcd's flags for authentication tokens.
 
 use super::{Flags, flags::parse_duration};
 use iosdb_config::ConfigError;
@@ -12,7 +12,7 @@ const JWT_TTL_DEFAULT: &str = "5m";
 const KEY_BYTES_MAX: u64 = 1 << 20;
 
 impl Flags {
-    /// What the flags ask for. It may exceed [`VALID_TOKEN_TTLS`].
+    /// The token lifetime that the flags request. It may be outside [`VALID_TOKEN_TTLS`].
     fn wanted_token_ttl(&self) -> Result<Option<TokenTtl>, ConfigError> {
         match self.list(FLAG).next() {
             Some("simple") => {
@@ -27,17 +27,20 @@ impl Flags {
     fn jwt_ttl(&self) -> Result<TokenTtl, ConfigError> {
         let options: Option<Vec<_>> = self.list(FLAG).skip(1).map(|option| option.split_once('=')).collect();
         let options = options.ok_or_else(|| self.error(FLAG, "the options must have the form NAME=VALUE"))?;
-        let option = |name| options.iter().find(|it| it.0 == name && !it.1.is_empty()).map(|it| it.1);
-        // With only a public key, etcd lets nobody log in, and accepts the tokens of another issuer.
-        let why = "needs priv-key. Ios issues its own tokens, and accepts none that another program has signed";
-        let key = option("priv-key").ok_or_else(|| self.error(FLAG, why))?;
+        let option = |name| options.iter().find(|pair| pair.0 == name && !pair.1.is_empty()).map(|pair| pair.1);
+        // With only a public key, etcd issues no tokens and accepts those of another issuer. Ios cannot do that.
+        let message = "needs priv-key. Ios issues its own tokens, and accepts none that another program has signed";
+        let key = option("priv-key").ok_or_else(|| self.error(FLAG, message))?;
         let mut content = Vec::new();
         File::open(key)
             .and_then(|file| file.take(KEY_BYTES_MAX).read_to_end(&mut content))
             .map_err(|error| self.error(FLAG, format!("cannot read {key}: {error}")))?;
         let ttl = option("ttl").unwrap_or(JWT_TTL_DEFAULT);
-        let why = || self.error(FLAG, format!("the ttl {ttl:?} is not a duration such as 10m"));
-        parse_duration(ttl).filter(|ttl| *ttl > Nanos::ZERO).map(|ttl| TokenTtl::fixed(ttl, &content)).ok_or_else(why)
+        let invalid_ttl = || self.error(FLAG, format!("the ttl {ttl:?} is not a duration such as 10m"));
+        parse_duration(ttl)
+            .filter(|ttl| *ttl > Nanos::ZERO)
+            .map(|ttl| TokenTtl::fixed(ttl, &content))
+            .ok_or_else(invalid_ttl)
     }
 
     pub(super) fn token_ttl(&self) -> Result<Option<TokenTtl>, ConfigError> {
@@ -48,8 +51,8 @@ impl Flags {
         }))
     }
 
-    /// How the tokens differ from those that the flags ask for.
-    pub(super) fn token_shortfall(&self) -> Option<ConfigError> {
+    /// Returns a warning if the tokens differ from those that the flags request.
+    pub(super) fn token_warning(&self) -> Option<ConfigError> {
         match (self.token_ttl().ok()??, self.wanted_token_ttl().ok()??) {
             (TokenTtl::Fixed(ttl, _), _) => {
                 Some(self.error(

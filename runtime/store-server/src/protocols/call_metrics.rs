@@ -37,25 +37,27 @@ fn method_labels(path: &str) -> Labels {
 
 pub(crate) fn declare_etcd_version(registry: &Registry, version: Version) {
     let server = version.to_string();
-    let one = || ConstGauge::new(1_u64);
+    let gauge_of_one = || ConstGauge::new(1_u64);
     let (cluster, _) = server.rsplit_once('.').expect("a version has a patch number");
     let help = "The setting `etcd_version`, as a label";
-    registry.labeled("etcd_server_version", help, "server_version", [(&server, one())]);
+    registry.labeled("etcd_server_version", help, "server_version", [(&server, gauge_of_one())]);
     let help = "The setting `etcd_version` without its patch number, as a label";
-    registry.labeled("etcd_cluster_version", help, "cluster_version", [(cluster, one())]);
+    registry.labeled("etcd_cluster_version", help, "cluster_version", [(cluster, gauge_of_one())]);
 }
 
 pub(super) fn metrics(calls: &CallCounts) -> Registry {
-    let mut ended = Vec::new();
+    let mut handled = Vec::new();
     let mut durations = Vec::new();
     for (path, counts) in calls.methods() {
         let labels = method_labels(path);
-        // The series for `OK` exists even at zero, because dashboards subtract the ended calls from the started ones.
+        // The series for `OK` exists even at zero, because dashboards subtract the completed calls from the started
+        // ones.
         for (code, count) in CODES.into_iter().zip(counts.ended).filter(|(code, count)| *code == "OK" || *count > 0) {
             let labels = [("grpc_code", code.to_owned())].into_iter().chain(labels.iter().cloned());
-            ended.push((labels.collect(), ConstCounter::new(count)));
+            handled.push((labels.collect(), ConstCounter::new(count)));
         }
-        // These wait for other clients. etcd's alert about slow unary calls would take that for a fault.
+        // These methods block until another client acts. etcd's alert about slow unary calls would treat that as a
+        // fault.
         if !["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"].contains(&path) {
             durations.push((labels, Latency(counts.durations.clone())));
         }
@@ -65,12 +67,12 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
         let series = calls.methods().map(|(path, counts)| (method_labels(path), ConstCounter::new(count(counts))));
         registry.add(name, help, LabeledSeries(series.collect()));
     };
-    by_method("grpc_server_msg_received_total", "Messages from etcd clients", |it| it.received_messages);
-    by_method("grpc_server_msg_sent_total", "Messages to etcd clients", |it| it.sent_messages);
+    by_method("grpc_server_msg_received_total", "Messages from etcd clients", |counts| counts.received_messages);
+    by_method("grpc_server_msg_sent_total", "Messages to etcd clients", |counts| counts.sent_messages);
     let help = "Started calls of etcd clients, over gRPC or JSON. A method is listed once it has been called";
-    by_method("grpc_server_started_total", help, |it| it.started);
+    by_method("grpc_server_started_total", help, |counts| counts.started);
     let help = "Completed calls of etcd clients. A call with an oversized or broken gRPC frame counts as `Canceled`";
-    registry.add("grpc_server_handled_total", help, LabeledSeries(ended));
+    registry.add("grpc_server_handled_total", help, LabeledSeries(handled));
     let help = "Time from the start of a call to its end, without the time to encode and send the last reply. \
                 `Lock` and `Campaign` are left out, because they wait for other clients";
     registry.add("grpc_server_handling_seconds", help, LabeledSeries(durations));

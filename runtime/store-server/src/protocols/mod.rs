@@ -43,19 +43,20 @@ pub struct Protocols {
     pub bcrypt_cost: Option<u32>,
     /// The lifetime of tokens that a login at this member sets for the cluster.
     pub token_ttl: Option<TokenTtl>,
-    /// Browsers may also use the host names of all addresses in the [`ServerConfig`].
+    /// The rules for requests from browsers. The host names of all addresses in the [`ServerConfig`] are allowed as
+    /// well.
     pub http_rules: HttpRules,
-    /// As in etcd, `/metrics` needs no login at any port.
+    /// Whether `/metrics` needs no login on any port, as in etcd.
     pub has_public_metrics: bool,
-    /// Faults for the calls of clients. The caller checks [`iosdb_server::Directory::is_for_tests`].
+    /// Faults to inject into the calls of clients. Set this only if [`iosdb_server::Directory::is_for_tests`] holds.
     pub faults: Option<Plan>,
 }
 
 impl Protocols {
-    /// Lets the member of `config` speak these protocols.
+    /// Returns `config` with these protocols added.
     pub fn added_to(self, mut config: ServerConfig) -> ServerConfig {
         if self.faults.is_some() {
-            // The faults of all connections share one state.
+            // Fault injection keeps one state for all connections, so they must all be served on the node's thread.
             config.limits.threads = 0;
         }
         ServerConfig { extension: Some(Arc::new(self)), ..config }
@@ -83,22 +84,22 @@ impl Extension for Protocols {
         let announced = config.options.addresses.values().flat_map(Addresses::iter);
         let ports = config.clients.client.iter().chain(&config.clients.etcd).filter(|port| !port.is_unix);
         let names = config.peers.values().chain(announced).chain(ports.map(|port| &port.address));
-        let this = Self { http_rules: self.http_rules.clone().with_addresses(names), ..self.clone() };
+        let protocols = Self { http_rules: self.http_rules.clone().with_addresses(names), ..self.clone() };
         let client_scheme = scheme(&config.clients.tls);
         let peer_scheme = scheme(&config.peer_tls);
         let participant_read = config.options.participant_read;
         let metrics = GatewayMetrics::new(metrics);
         let member = config.node;
         Arc::new(move |ClientThread { number, limits, seed, waker }| {
-            let etcd = iosdb_gateway::Gateway::new(client_scheme, this.limits(&limits), seed)
-                .with_http_rules(this.http_rules.clone())
-                .with_faults(this.faults.clone(), member)
-                .with_version(this.etcd_version)
+            let etcd = iosdb_gateway::Gateway::new(client_scheme, protocols.limits(&limits), seed)
+                .with_http_rules(protocols.http_rules.clone())
+                .with_faults(protocols.faults.clone(), member)
+                .with_version(protocols.etcd_version)
                 .with_peer_scheme(peer_scheme);
-            let etcd = if number == 0 { etcd.with_retention(this.retention) } else { etcd };
-            let mut router = Router::new(participant_read, this.etcd_version, metrics.clone(), number);
-            router.has_public_metrics = this.has_public_metrics;
-            Box::new(StoreGateway { etcd, router, passwords: PasswordWorker::new(waker, this.bcrypt_cost) })
+            let etcd = if number == 0 { etcd.with_retention(protocols.retention) } else { etcd };
+            let mut router = Router::new(participant_read, protocols.etcd_version, metrics.clone(), number);
+            router.has_public_metrics = protocols.has_public_metrics;
+            Box::new(StoreGateway { etcd, router, passwords: PasswordWorker::new(waker, protocols.bcrypt_cost) })
         })
     }
 
@@ -124,7 +125,7 @@ fn summary(iosdb_store::Summary { operation, keys }: iosdb_store::Summary<'_>) -
     Summary { operation, key: keys.map(|keys| keys.first()), is_range }
 }
 
-fn for_server(traffic: iosdb_gateway::Traffic) -> Traffic {
+fn to_server_traffic(traffic: iosdb_gateway::Traffic) -> Traffic {
     match traffic {
         iosdb_gateway::Traffic::Request(request) => Traffic::Request(request),
         iosdb_gateway::Traffic::Response(response) => Traffic::Response(response),
@@ -138,7 +139,7 @@ struct StoreGateway {
     passwords: PasswordWorker,
 }
 
-/// Methods that `iosdb_gateway::Gateway` has with the same name and types.
+/// Implements methods by forwarding them to the methods of `iosdb_gateway::Gateway` with the same signature.
 macro_rules! forward {
     ($(fn $name:ident(&$($mut:ident)?; $($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
         fn $name(&$($mut)? self, $($argument: $type),*) $(-> $result)? {
@@ -180,15 +181,17 @@ impl Gateway for StoreGateway {
             Traffic::Response(response) => iosdb_gateway::Traffic::Response(response),
             Traffic::Break => iosdb_gateway::Traffic::Break,
         };
-        self.etcd.intercept(now, id, traffic).map(for_server)
+        self.etcd.intercept(now, id, traffic).map(to_server_traffic)
     }
 
     fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
-        self.etcd.take_released().into_iter().map(|(id, traffic)| (id, for_server(traffic))).collect()
+        self.etcd.take_released().into_iter().map(|(id, traffic)| (id, to_server_traffic(traffic))).collect()
     }
 
     fn is_due(&self, now: Time) -> bool {
-        self.etcd.is_active() || self.passwords.has_result() || self.etcd.deadline().is_some_and(|at| at <= now)
+        self.etcd.is_active()
+            || self.passwords.has_result()
+            || self.etcd.deadline().is_some_and(|deadline| deadline <= now)
     }
 
     fn needs_diagnostics(&self) -> bool {

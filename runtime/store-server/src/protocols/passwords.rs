@@ -22,7 +22,7 @@ const BCRYPT_BYTES_MAX: usize = 72;
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
 
 /// Each job holds one of these locks, so hashing uses at most two CPU cores, regardless of how many threads serve
-/// clients. Argon2 always takes the first lock, because the memory budget has room for only one hash of 19 MiB.
+/// clients. Argon2 always takes the first lock, because the memory budget allows only one hash of 19 MiB at a time.
 static HASHING_LOCKS: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
 /// The number of bcrypt jobs so far. They alternate between the locks.
 static BCRYPT_JOBS: AtomicUsize = AtomicUsize::new(0);
@@ -81,7 +81,7 @@ struct RunningJob {
 }
 
 impl RunningJob {
-    fn has_ended(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.is_done.load(Ordering::Acquire) || self.thread.as_ref().map_or(true, JoinHandle::is_finished)
     }
 }
@@ -102,13 +102,13 @@ impl PasswordWorker {
     }
 
     pub(crate) fn has_result(&self) -> bool {
-        self.jobs.front().is_some_and(RunningJob::has_ended)
+        self.jobs.front().is_some_and(RunningJob::is_finished)
     }
 
-    /// Gives the results of the jobs that have ended to the gateway, and starts the gateway's next jobs.
+    /// Passes the results of finished jobs to the gateway, and starts the gateway's next jobs.
     pub(crate) fn run_iteration(&mut self, now: Time, gateway: &mut Gateway) {
         loop {
-            if let Some(job) = self.jobs.pop_front_if(|job| job.has_ended()) {
+            if let Some(job) = self.jobs.pop_front_if(|job| job.is_finished()) {
                 let result = job
                     .thread
                     .and_then(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));

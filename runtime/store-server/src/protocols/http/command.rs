@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | done | 200, with the reply, and its revision in the header `Ios-Revision`; see also [`keys`] |
 //! | definitely not done, because the request is not valid or too large | 400, 413 |
-//! | definitely not done, because the caller is unknown or lacks a right | 401, 403 |
+//! | definitely not done, because the caller is unknown or lacks a permission | 401, 403 |
 //! | definitely not done, because the user's rate limit is exceeded | 429 |
 //! | definitely not done, for another reason | 503 |
 //! | unknown: the command may have been executed, or may be executed later, but at most once | 504 |
@@ -46,8 +46,8 @@ pub(super) const METHODS: &str = "GET, HEAD, POST, OPTIONS";
 /// Parses a request to `/request`.
 pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
-        let why = "send a command with GET or POST; HEAD works for commands that only read";
-        return Err(Response::text(405, why).with_header("Allow", METHODS));
+        let message = "send a command with GET or POST; HEAD works for commands that only read";
+        return Err(Response::text(405, message).with_header("Allow", METHODS));
     }
     let (access, payload) = parse(request)?;
     if request.method() == Method::HEAD && access == Access::Write {
@@ -56,27 +56,28 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     Ok(Command { access, reply_format: ReplyFormat::Text(payload.clone()), payload })
 }
 
-/// Stands in for the unparsed body of a caller who is not logged in. The gateway answers such a caller's write with the
-/// store's denial, and never submits its payload.
+/// Stands in for the unparsed body of a caller who is not logged in. The gateway responds to such a caller's write with
+/// the store's denial, and never submits its payload.
 pub(super) const UNAUTHENTICATED: Command =
     Command { access: Access::Write, payload: Bytes::new(), reply_format: ReplyFormat::Written };
 
-/// Parses a command line from the body, or the words of one command from the path. The words in a path are already
-/// separated by slashes, so they can contain any bytes, and none of them can inject another command.
+/// Parses a command line from the body, or the arguments of one command from the path. The arguments in a path are
+/// already separated by slashes, so they can contain any bytes, and none of them can inject another command.
 fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
     let path =
         request.uri().path().strip_prefix("/request").expect("the router checked the prefix").trim_start_matches('/');
     let parsed = match (path.is_empty(), request.body().is_empty()) {
         (true, _) => {
-            let why = "the line is not UTF-8; write other bytes with PUT /keys/NAME";
-            let line = std::str::from_utf8(request.body()).map_err(|_| Response::text(400, why))?;
+            let message = "the line is not UTF-8; write other bytes with PUT /keys/NAME";
+            let line = std::str::from_utf8(request.body()).map_err(|_| Response::text(400, message))?;
             text::parse_line(line)
         }
         (false, false) => return Err(Response::text(400, "send the command in the path or in the body, not in both")),
         (false, true) => {
-            let words: Option<Vec<Vec<u8>>> = path.split('/').map(percent_decoded).collect();
-            let words = words.ok_or_else(|| Response::text(400, "the path is not percent-encoded; write % as %25"))?;
-            text::parse_arguments(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())
+            let arguments: Option<Vec<Vec<u8>>> = path.split('/').map(percent_decoded).collect();
+            let arguments =
+                arguments.ok_or_else(|| Response::text(400, "the path is not percent-encoded; write % as %25"))?;
+            text::parse_arguments(&arguments.iter().map(|argument| &argument[..]).collect::<Vec<_>>())
         }
     };
     parsed.map_err(|invalid| Response::text(400, invalid.to_string()))
@@ -97,25 +98,25 @@ pub(super) fn respond(outcome: &Outcome, reply_format: &ReplyFormat) -> Response
             ReplyFormat::Written => keys::written(*revision, reply),
         },
         Outcome::NotDone {
-            why: why @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)),
+            why: reason @ WhyNotDone::Refused(Rejection::Denied(Denial::NoUser | Denial::Credentials)),
         } => {
             // Challenge with `Bearer`. After a `Basic` challenge, a browser would cache the password and attach it to
             // all requests to this member, whichever web page makes them.
-            Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
+            Response::text(401, format!("not done: {reason}")).with_header("WWW-Authenticate", "Bearer")
         }
-        Outcome::NotDone { why } => {
-            let status = match why {
+        Outcome::NotDone { why: reason } => {
+            let status = match reason {
                 WhyNotDone::Refused(Rejection::Invalid(_)) => 400,
                 WhyNotDone::Refused(Rejection::Denied(_)) => 403,
                 WhyNotDone::Deadline { last: Some(Rejection::RateLimited { .. }) } => 429,
                 WhyNotDone::Refused(Rejection::TooLarge { .. }) => 413,
                 _ => 503,
             };
-            Response::text(status, format!("not done: {why}"))
+            Response::text(status, format!("not done: {reason}"))
         }
-        Outcome::Unknown { why } => Response::text(
+        Outcome::Unknown { why: reason } => Response::text(
             504,
-            format!("outcome unknown: {why}. It may have been done or may still be done, at most once"),
+            format!("outcome unknown: {reason}. It may have been done or may still be done, at most once"),
         ),
     }
 }
@@ -154,7 +155,7 @@ mod tests {
         assert_eq!(read_path("POST", "/request/update/A/a%2Fb%3bc"), line("update A a/b;c"));
         assert_eq!(read_path("HEAD", "/request/get/A"), line("get A"));
         assert_eq!(post("update A 1; get A"), line("update A 1; get A"));
-        // A path segment is one word of the command, whatever it contains.
+        // A path segment is one argument of the command, whatever it contains.
         assert_eq!(read_path("GET", "/request/update/A/1;%20delete%20B"), line("update A '1; delete B'"));
         let put = encode(&[Operation::put(b"\xff", b"")]).unwrap();
         assert_eq!(read_path("GET", "/request/update/%ff/"), Ok((Access::Write, put)));

@@ -9,8 +9,8 @@
 //!
 //! The name is the rest of the path, slashes included. It is percent-decoded, so it may contain any bytes.
 //!
-//! `If-None-Match: *` is the only supported precondition. A request with any other precondition is refused, so that the
-//! precondition is never silently ignored.
+//! `If-None-Match: *` is the only supported precondition. A request with any other precondition is rejected, so that
+//! the precondition is never silently ignored.
 
 use super::{
     command::{Command, ReplyFormat},
@@ -31,8 +31,9 @@ pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     let name = request.uri().path().strip_prefix(PREFIX).expect("the router checked the prefix");
     if name.is_empty() || request.uri().query().is_some() {
-        let why = "the name of a key must follow /keys/; write a question mark in it as %3F, and a percent sign as %25";
-        return Err(Response::text(400, why));
+        let message =
+            "the name of a key must follow /keys/; write a question mark in it as %3F, and a percent sign as %25";
+        return Err(Response::text(400, message));
     }
     let key =
         percent_decoded(name).ok_or_else(|| Response::text(400, "the name is not percent-encoded; write % as %25"))?;
@@ -55,7 +56,7 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     Ok(Command { access, payload, reply_format })
 }
 
-/// Refuses partial writes (`Content-Range`) and all preconditions, except `If-None-Match: *` with PUT.
+/// Rejects partial writes (`Content-Range`) and all preconditions, except `If-None-Match: *` with PUT.
 fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
     let headers = request.headers();
     let is_create = |value: &HeaderValue| request.method() == Method::PUT && value == "*";
@@ -63,8 +64,8 @@ fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
     if unsupported.iter().any(|name| headers.contains_key(*name))
         || !headers.get_all("if-none-match").iter().all(is_create)
     {
-        let why = "not done: the only supported precondition is If-None-Match: * with PUT, which creates a key";
-        return Err(Response::text(501, why));
+        let message = "not done: the only supported precondition is If-None-Match: * with PUT, which creates a key";
+        return Err(Response::text(501, message));
     }
     Ok(())
 }

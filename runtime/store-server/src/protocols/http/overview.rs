@@ -40,12 +40,13 @@ fn utilization(Utilization { used, limit }: Utilization) -> Value {
 fn member(overview: &Overview, node: NodeId) -> Value {
     let name = node.to_string();
     let address = overview.own.client_addresses.get(&node);
-    let place = overview.own.placement(node).unwrap_or_default();
-    let role = place.role.name();
-    let zone = place.zone();
-    let silent = |why| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": why});
+    let placement = overview.own.placement(node).unwrap_or_default();
+    let role = placement.role.name();
+    let zone = placement.zone();
+    let silent =
+        |reason| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": reason});
     let OverviewReply { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
-        Ok(answer) => answer,
+        Ok(reply) => reply,
         Err(Silence::NoLink) => return silent("no link"),
         Err(Silence::Timeout | Silence::StalePermissions) => return silent("no answer"),
         Err(Silence::OtherVersion) => return silent("other version"),
@@ -67,18 +68,21 @@ fn member(overview: &Overview, node: NodeId) -> Value {
         "resident_bytes": load.resident_bytes,
         "disk": utilization(host.disk),
         "scrub": scrub,
-        "certificates": host.certificate.as_ref().map(|it| certificates(node, it)).unwrap_or_default(),
+        "certificates": host.certificate.as_ref().map(|own| certificates(node, own)).unwrap_or_default(),
     })
 }
 
 fn certificates(node: NodeId, own: &Certificate) -> Vec<Value> {
     let millis = |seconds: u64| seconds.saturating_mul(1000);
     let row = |name: String, start, end| json!({"name": name, "start_ms": millis(start), "end_ms": millis(end)});
-    let others = own.others.iter().map(|it| row(it.to_string(), it.not_before, it.not_after));
+    let others = own
+        .others
+        .iter()
+        .map(|certificate| row(certificate.to_string(), certificate.not_before, certificate.not_after));
     others.chain([row(format!("the certificate of {node}"), own.not_before, own.not_after)]).collect()
 }
 
-/// One point of the timeline: the cluster's total reads and writes at one moment, and the memory of each member.
+/// One point of the timeline: the cluster's total reads and writes at one point in time, and the memory of each member.
 fn timeline_point(Loads { unix_ns, by_member }: &Loads) -> Value {
     let total = |select: fn(&Load) -> Rate| {
         let rates = by_member.iter().map(|(_, load)| select(load));

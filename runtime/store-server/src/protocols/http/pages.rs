@@ -22,9 +22,9 @@ use iosdb_server::{
 pub(super) enum Route {
     /// Send this response, which needs no authorization.
     Respond(Response),
-    /// Call [`render`] with the diagnostics of the node, if the caller has this right. `None` needs no right.
+    /// Call [`render`] with the diagnostics of the node, if the caller has this permission. `None` needs no permission.
     Render(Option<ClusterPermission>),
-    /// Send a command to the cluster. The store checks the caller's rights when it executes the command.
+    /// Send a command to the cluster. The store checks the caller's permissions when it executes the command.
     Execute(Command),
 }
 
@@ -32,7 +32,7 @@ const OPENAPI: &str = include_str!("../../../openapi.json");
 
 /// The longest path of a command that is parsed for a caller without a login, so that the audit log can name its key.
 const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 256;
-/// The limits for the query of a page. Anyone may ask for health, and each check searches the query.
+/// Limits on the query string of a page, because health checks need no login, and each check scans the query.
 const QUERY_BYTES_MAX: usize = 1024;
 const PARAMETERS_MAX: usize = 16;
 
@@ -61,8 +61,8 @@ pub(super) fn route(
     }
     if is_key || is_command {
         let check_browser =
-            |access| browsers::check(request, http_rules, access).map_err(|why| Response::text(403, why));
-        // Refusals come before the parser, whose work grows with the body.
+            |access| browsers::check(request, http_rules, access).map_err(|reason| Response::text(403, reason));
+        // Check for rejections before parsing, because the cost of parsing grows with the body.
         let is_long = !request.body().is_empty() || path.len() > UNAUTHENTICATED_PATH_BYTES_MAX;
         let command = check_scope(scope).and_then(|()| check_browser(Access::Read)).and_then(|()| match is_key {
             _ if lacks_login && is_long => Ok(command::UNAUTHENTICATED),
@@ -74,8 +74,8 @@ pub(super) fn route(
     }
     let query = request.uri().query().unwrap_or_default();
     if query.len() > QUERY_BYTES_MAX || query.split('&').nth(PARAMETERS_MAX).is_some() {
-        let why = format!("a query may have at most {QUERY_BYTES_MAX} bytes and {PARAMETERS_MAX} parameters");
-        return Route::Respond(Response::text(414, why));
+        let message = format!("a query may have at most {QUERY_BYTES_MAX} bytes and {PARAMETERS_MAX} parameters");
+        return Route::Respond(Response::text(414, message));
     }
     let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));
     let page = if path == "/" && scope != Scope::Monitoring { "/ui" } else { parent.unwrap_or(path) };
@@ -95,7 +95,7 @@ pub(super) fn route(
         "/version" => version(etcd_version),
         "/overview" => match browsers::check(request, http_rules, Access::Read) {
             Ok(()) => return Route::Render(Some(ClusterPermission::Monitor)),
-            Err(why) => Response::text(403, why),
+            Err(reason) => Response::text(403, reason),
         },
         "/ui" => console::file(path),
         "/openapi.json" => Response::bytes(OPENAPI.into()).with_content_type("application/json"),
@@ -103,7 +103,7 @@ pub(super) fn route(
     })
 }
 
-/// Refuses the request if its connection is restricted to health checks and metrics.
+/// Rejects the request if its connection is restricted to health checks and metrics, or exceeds the connection limit.
 fn check_scope(scope: Scope) -> Result<(), Response> {
     match scope {
         Scope::Full => Ok(()),
@@ -128,19 +128,19 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, r
 /// The response to any request while the member is opening: it is still reading its state, or cannot bind its address
 /// yet. Metrics are not served, because they are not valid yet.
 pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version, lacks_data: bool) -> Response {
-    let why = match lacks_data {
+    let reason = match lacks_data {
         true => "the data directory is empty: this member waits for a cluster to join",
         false => "opening: this member is reading its state or waiting for its own address",
     };
     match request.uri().path() {
         path if probes::is_subpath(path, "/livez") => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{why}\"}}"))
+        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}"))
             .with_content_type("application/json"),
         path if path.starts_with("/request") || path.starts_with(keys::PREFIX) => {
-            Response::text(503, format!("not done: {why}"))
+            Response::text(503, format!("not done: {reason}"))
         }
-        _ => Response::text(503, format!("not ready: {why}")),
+        _ => Response::text(503, format!("not ready: {reason}")),
     }
 }
 

@@ -13,8 +13,8 @@ const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
-/// The name of the etcd check whose group includes `check`. Only a quarantine keeps a member that responds from
-/// serving serializable reads.
+/// The name of the etcd check whose group includes `check`. A running member can serve serializable reads unless it is
+/// quarantined.
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
@@ -99,7 +99,7 @@ fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
     }
     let lines = groups.iter().chain(checks).map(|check| match &check.failure {
         None => format!("[+]{} ok\n", check.name),
-        Some(why) => format!("[-]{} failed: {why}\n", check.name),
+        Some(reason) => format!("[-]{} failed: {reason}\n", check.name),
     });
     Response::text(status, format!("{}{verdict}", lines.collect::<String>()))
 }

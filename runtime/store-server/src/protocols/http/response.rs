@@ -1,4 +1,4 @@
-//! The response to one request.
+//! A builder for the HTTP responses of the routes outside etcd's API.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Answers the HTTP requests that the gateway does not serve itself, whether they came by HTTP/1.1 or HTTP/2.
+//! Handles the HTTP requests that the gateway does not serve itself, whether they came by HTTP/1.1 or HTTP/2.
 
 use super::super::gateway_metrics::GatewayMetrics;
 use super::{
@@ -26,7 +26,7 @@ pub(crate) struct Router {
     pub(crate) has_public_metrics: bool,
     /// The reply format of each command that has no outcome yet.
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
-    /// Requests for a page, such as `/metrics`, that wait for the check of the caller's rights.
+    /// Requests for a page, such as `/metrics`, that wait for the check of the caller's permissions.
     unchecked_pages: BTreeMap<HttpRequestId, Uri>,
     /// Requests for a page that need no further check, and wait for [`Router::render_pages`].
     pending_pages: Vec<(HttpRequestId, Uri)>,
@@ -59,7 +59,7 @@ impl Router {
             } else if let Some(uri) = self.unchecked_pages.remove(&id) {
                 match outcome {
                     Outcome::Done { .. } => self.pending_pages.push((id, uri)),
-                    refused => gateway.respond_to(id, command::respond(&refused, &ReplyFormat::Value).into_http()),
+                    failure => gateway.respond_to(id, command::respond(&failure, &ReplyFormat::Value).into_http()),
                 }
             }
         }
@@ -68,10 +68,10 @@ impl Router {
             let is_public = self.has_public_metrics && request.uri().path() == "/metrics";
             match pages::route(&request, scope, lacks_login, gateway.http_rules(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
-                Route::Render(Some(right)) if gateway.is_auth_enabled() && !is_public => {
+                Route::Render(Some(permission)) if gateway.is_auth_enabled() && !is_public => {
                     self.unchecked_pages.insert(id, request.uri().clone());
                     let mode = ExecutionMode::Read(ReadMode::Stale);
-                    let check = AuthRequest::Check(right).to_bytes();
+                    let check = AuthRequest::Check(permission).to_bytes();
                     gateway.execute(now, id, caller, mode, check);
                 }
                 Route::Render(_) => self.pending_pages.push((id, request.uri().clone())),
@@ -89,7 +89,7 @@ impl Router {
         }
     }
 
-    /// Answers the new requests while the member is starting.
+    /// Responds to new requests while the member is starting.
     pub(crate) fn route_without_node(&self, gateway: &mut Gateway, lacks_data: bool) {
         for HttpRequest { id, request, .. } in gateway.take_requests() {
             gateway.respond_to(id, pages::while_opening(&request, self.version, lacks_data).into_http());
@@ -106,10 +106,10 @@ impl Router {
         self.metrics.publish(self.thread, gateway);
     }
 
-    /// Answers the waiting requests for pages: health, readiness, metrics and the overview.
+    /// Responds to the waiting requests for pages: health, readiness, metrics and the overview.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics) {
         let calls = self.metrics.sum();
-        // The long pages do not depend on the query, so any number of requests costs one rendering.
+        // The large pages do not depend on the query, so each is rendered only once for all waiting requests.
         let mut metrics = None;
         let mut overview = None;
         for (id, uri) in self.pending_pages.drain(..) {
@@ -123,7 +123,7 @@ impl Router {
         }
     }
 
-    /// Call this when the node has stopped. Answers all requests that still wait for the node.
+    /// Call this when the node has stopped. Responds to all requests that still wait for the node.
     pub(crate) fn stop(&mut self, gateway: &mut Gateway) {
         for id in std::mem::take(&mut self.pending_commands).into_keys() {
             gateway.respond_to(id, Response::text(504, "outcome unknown: this member is stopping").into_http());

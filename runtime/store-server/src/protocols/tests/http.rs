@@ -49,7 +49,7 @@ fn a_rejected_client_that_stays_connected_causes_no_work() {
     fixture.read_to_end(&mut socket);
     (0..3).for_each(|_| fixture.run_iteration());
     assert_eq!(fixture.connection_count(), 1, "the client gets time to close the connection");
-    assert!(fixture.deadline().is_some_and(|at| at > fixture.now));
+    assert!(fixture.deadline().is_some_and(|deadline| deadline > fixture.now));
     let mut events = Events::with_capacity(16);
     fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     assert!(events.is_empty(), "{events:?}");
@@ -127,7 +127,7 @@ fn clients_that_expect_100_continue_get_it_at_once() {
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
+fn pipelined_responses_are_in_order_and_garbage_closes_the_connection() {
     let mut fixture = fixture_with_connections(CONNECTIONS);
     let two_requests = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
     let response = fixture.send_request(format!("{two_requests}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));

@@ -77,8 +77,8 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
 
     let mut fourth = fixture.connect();
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
-    let refused = [ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED }];
-    fixture.run_until(|_| responses(&mut fourth) == refused);
+    let rejected = [ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED }];
+    fixture.run_until(|_| responses(&mut fourth) == rejected);
     assert_eq!((fixture.get("/keys/a").0, &fixture.send_request(RANGE)[9..12]), (503, "429"));
     assert_eq!(
         (fixture.get("/readyz").0, fixture.get("/metrics").0),
@@ -101,8 +101,8 @@ fn one_connection_limit_counts_all_protocols_and_addresses() {
 fn one_memory_budget_covers_all_protocols() {
     const KIB: usize = 1 << 10;
     let upload = |fixture: &mut Fixture, socket: &mut TcpStream, bytes: &[u8]| {
-        for piece in bytes.chunks(32 * KIB) {
-            socket.write_all(piece).unwrap();
+        for chunk in bytes.chunks(32 * KIB) {
+            socket.write_all(chunk).unwrap();
             fixture.run_iteration();
         }
     };
@@ -148,19 +148,19 @@ fn metrics_address_serves_no_keys() {
 
 /// A member is "opening" while its node is still reading its state from disk.
 #[test]
-fn member_that_is_opening_answers_probes_and_rejects_requests() {
+fn member_that_is_opening_serves_probes_and_rejects_requests() {
     let mut fixture = fixture_with_connections(10);
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
     let (pages, native, http2) = fixture.serve_while_opening(|address| {
-        let ask = |request: &[u8]| {
+        let send = |request: &[u8]| {
             let mut socket = TcpStream::connect(address).unwrap();
             let mut response = Vec::new();
             socket.write_all(request).unwrap();
             socket.read_to_end(&mut response).unwrap();
             response
         };
-        let get = |path| String::from_utf8(ask(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())).unwrap();
-        (paths.map(get), ask(&frame(&ClientRequest::new(3, Body::Members))), ask(HTTP2))
+        let get = |path| String::from_utf8(send(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())).unwrap();
+        (paths.map(get), send(&frame(&ClientRequest::new(3, Body::Members))), send(HTTP2))
     });
     assert_eq!(pages.each_ref().map(|page| &page[9..12]), ["200", "503", "503", "503", "503", "405"]);
     assert!(pages[1].contains("not ready: opening") && pages[4].contains("not done: opening"), "{pages:?}");
