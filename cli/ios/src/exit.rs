@@ -26,9 +26,9 @@ pub enum Exit {
     NotDone = 4,
     /// The operation may have taken effect.
     Unknown = 5,
-    /// No member answered, or there is no leader with a quorum.
+    /// No member responded, or there is no leader with a quorum.
     Unreachable = 6,
-    /// The cluster answers, but has a problem.
+    /// The cluster responds, but has a problem.
     Unhealthy = 8,
     /// A lock was not acquired, because others hold it.
     LockNotAcquired = 9,
@@ -61,10 +61,10 @@ pub struct CommandError {
     pub cause: Option<Cause>,
 }
 
-/// The causes of an error to which a command adds advice.
+/// The causes of an error for which a command adds a hint to the message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
-    /// The settings for TLS do not fit. Holds the advice.
+    /// The client's TLS settings do not match those of the cluster. Holds the hint.
     Tls(&'static str),
     /// Authentication or authorization has failed.
     Denied,
@@ -107,9 +107,9 @@ impl CommandError {
     }
 
     /// The error for a cluster that cannot be reached. The message begins with `prefix`.
-    pub fn unreachable(prefix: &str, why: impl Into<Unreachable>) -> Self {
-        let why = why.into();
-        Self::new(Exit::Unreachable, format!("{prefix}{why}")).caused_by(why.errors())
+    pub fn unreachable(prefix: &str, unreachable: impl Into<Unreachable>) -> Self {
+        let unreachable = unreachable.into();
+        Self::new(Exit::Unreachable, format!("{prefix}{unreachable}")).caused_by(unreachable.errors())
     }
 
     /// The error for endpoints whose errors are all [permanent](MemberError::is_permanent).
@@ -159,8 +159,8 @@ impl CommandError {
     }
 
     /// The error for an operation that has not taken effect and never will.
-    pub fn not_done(why: &WhyNotDone) -> Self {
-        let is_unreachable = match why {
+    pub fn not_done(reason: &WhyNotDone) -> Self {
+        let is_unreachable = match reason {
             WhyNotDone::Deadline { last: None } | WhyNotDone::OtherCluster(_) => true,
             WhyNotDone::Deadline { last: Some(last) } => {
                 matches!(
@@ -171,13 +171,13 @@ impl CommandError {
             _ => false,
         };
         let exit = if is_unreachable { Exit::Unreachable } else { Exit::NotDone };
-        let cause = match why {
+        let cause = match reason {
             WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => {
                 Cause::of_rejection(rejection)
             }
             _ => None,
         };
-        Self { exit, message: format!("not done: {why}"), cause }
+        Self { exit, message: format!("not done: {reason}"), cause }
     }
 
     /// Converts the error of a request that only prepares an operation, such as the lease grant before a put. Even if
@@ -190,10 +190,10 @@ impl CommandError {
     }
 
     /// The error for an operation that might have taken effect.
-    pub fn unknown(why: &WhyUnknown) -> Self {
+    pub fn unknown(reason: &WhyUnknown) -> Self {
         Self::new(
             Exit::Unknown,
-            format!("outcome unknown: {why}; the operation may have taken effect, or may still do so"),
+            format!("outcome unknown: {reason}; the operation may have taken effect, or may still do so"),
         )
     }
 }
@@ -203,9 +203,9 @@ impl From<StoreError> for CommandError {
         let with_exit = |exit| Self::new(exit, error.to_string());
         let timeout = |error: Self| Self { cause: error.cause.or(Some(Cause::Timeout)), ..error };
         match &error {
-            StoreError::NotDone(why @ WhyNotDone::Deadline { .. }) => timeout(Self::not_done(why)),
-            StoreError::NotDone(why) => Self::not_done(why),
-            StoreError::Unknown(why) => timeout(Self::unknown(why)),
+            StoreError::NotDone(reason @ WhyNotDone::Deadline { .. }) => timeout(Self::not_done(reason)),
+            StoreError::NotDone(reason) => Self::not_done(reason),
+            StoreError::Unknown(reason) => timeout(Self::unknown(reason)),
             StoreError::Refused(error @ ExecutionError::LeaseNotFound(_)) => Self::new(Exit::False, error.to_string()),
             StoreError::Unreachable(errors) => with_exit(Exit::Unreachable).caused_by(errors.errors()),
             StoreError::Misconfigured(errors) => Self::misconfigured(errors),
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn no_response_and_a_rejection_have_different_exit_codes() {
-        let exit = |why| CommandError::not_done(&why).exit;
+        let exit = |reason| CommandError::not_done(&reason).exit;
         assert_eq!(exit(WhyNotDone::Deadline { last: None }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Rejection::NotReady) }), Exit::Unreachable);
         assert_eq!(exit(WhyNotDone::Deadline { last: Some(Rejection::OVERLOADED) }), Exit::NotDone);

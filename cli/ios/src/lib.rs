@@ -1,6 +1,6 @@
-//! The program `ios`: server, client and operator's tools in one.
+//! The `ios` command: server, client and operator's tools in one binary.
 //!
-//! Answers go to stdout, notices and errors to stderr. The exit code reports the outcome to scripts ([`exit::Exit`]).
+//! Results go to stdout, notices and errors to stderr. The exit code reports the outcome to scripts ([`exit::Exit`]).
 //!
 //! This crate has a library target for one reason: `ios-chaos` uses its public modules. Applications use
 //! `iosdb-client`.
@@ -42,8 +42,9 @@ use security::{certificates, users};
 use server::{config, dev, etcd, inspect, serve};
 use std::process::ExitCode;
 
-/// What a debug build says where speed matters.
-pub const UNOPTIMISED: &str = "this build is not optimised; for real load or measurements, build with `--release`";
+/// The warning that a debug build prints for commands whose speed matters.
+pub const UNOPTIMISED_WARNING: &str =
+    "this build is not optimised; for real load or measurements, build with `--release`";
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -130,7 +131,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
             Ok(Exit::Ok)
         }
         Command::Kv(command) => kv_commands::run(&global, &command),
-        Command::LockRequest(command) => locking::run(&global, &command),
+        Command::Locking(command) => locking::run(&global, &command),
         Command::Internal(command) => children::run(&command),
     }
 }
@@ -138,8 +139,8 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
 fn warn_if_unoptimised(command: Option<&Command>) {
     match command {
         _ if !cfg!(debug_assertions) => {}
-        Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED}"),
-        Some(Command::Dev(dev::Dev { action: None, .. }) | Command::Bench(_)) => output::notice(UNOPTIMISED),
+        Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED_WARNING}"),
+        Some(Command::Dev(dev::Dev { action: None, .. }) | Command::Bench(_)) => output::notice(UNOPTIMISED_WARNING),
         _ => {}
     }
 }

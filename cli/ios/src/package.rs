@@ -1,5 +1,5 @@
-//! On a host with the package, commands use the variables of its services: the member's id, settings and certificate.
-//! Options, and variables that are set already, take precedence.
+//! On a host where the Ios package is installed, commands use the environment variables of its systemd services: the
+//! member's id, settings and certificate. Options, and variables that are set already, take precedence.
 
 use crate::{
     arguments::Command,
@@ -17,7 +17,8 @@ type Variables = BTreeMap<String, String>;
 
 const CERTIFICATE: [&str; 2] = ["IOS_CERT", "IOS_CERT_KEY"];
 const LOGIN: [&str; 3] = ["IOS_USER", "IOS_PASSWORD", "IOS_PLAINTEXT_PASSWORD"];
-/// Each of these selects credentials for S3. The key of the service would take precedence over most of them.
+/// Each of these variables selects credentials for S3. If the user has set one, the backup service's storage settings
+/// are not adopted, because its key would take precedence over most of them.
 const S3_SOURCES: [&str; 6] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_PROFILE",
@@ -27,7 +28,8 @@ const S3_SOURCES: [&str; 6] = [
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
 ];
 
-/// If variables are missing, this program starts anew with them, because safe Rust cannot set one.
+/// Adopts those variables of the services that `command` needs. If any are missing from the environment, this process
+/// re-executes itself with them, because safe Rust cannot set an environment variable.
 pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result<(), CommandError> {
     if !package::is_config(global.config.as_deref()) || names_other_cluster(global) {
         return Ok(());
@@ -61,13 +63,14 @@ pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result
     if wanted.is_empty() {
         return Ok(());
     }
-    let mut words = env::args_os();
-    let mut again = child::command(crate::own_path()?, Purpose::Continuation);
-    let error = again.arg0(words.next().unwrap_or_default()).args(words).envs(wanted).exec();
+    let mut arguments = env::args_os();
+    let mut restart = child::command(crate::own_path()?, Purpose::Continuation);
+    let error = restart.arg0(arguments.next().unwrap_or_default()).args(arguments).envs(wanted).exec();
     Err(CommandError::system("start with the variables of /etc/ios", error))
 }
 
-/// Another cluster must not get the password of this one, and may have no TLS.
+/// Whether `--endpoints` has an address that the package's configuration file does not list. That may be another
+/// cluster, which must not get the password of this one, and which may have no TLS.
 fn names_other_cluster(global: &Global) -> bool {
     let is_listed = |endpoint: &String| {
         let address = endpoint.trim_start_matches("https://");
@@ -80,38 +83,42 @@ fn is_credential(name: &str) -> bool {
     name == "IOS_CACERT" || CERTIFICATE.contains(&name) || LOGIN.contains(&name)
 }
 
-/// Makes the directory of the service the default, and returns whether the command uses it.
+/// Makes the service's data directory the default, and returns whether the command uses that directory. Fails if `--id`
+/// names another member than the service runs.
 fn select_member(member: &mut MemberArguments, variables: &Variables) -> Result<bool, CommandError> {
     let is_service = package::is_data(member.data.get_or_insert_with(|| package::DATA.into()));
     match (member.id, variables.get("IOS_ID").and_then(|id| node(id).ok())) {
-        (Some(given), Some(own)) if is_service && given != own => {
+        (Some(given_id), Some(service_id)) if is_service && given_id != service_id => {
             let file = package::MEMBER_VARIABLES;
-            let why =
-                format!("{file} says that this machine runs {own}. Run the command on that of {given}, or omit --id");
-            Err(CommandError::new(Exit::Usage, why))
+            let message = format!(
+                "{file} says that this machine runs {service_id}. Run the command on that of {given_id}, or omit --id"
+            );
+            Err(CommandError::new(Exit::Usage, message))
         }
         _ => Ok(is_service),
     }
 }
 
-/// A caller who names a user must not become another one.
+/// Returns those of the service's `credentials` that this command should use. The login is left out if the user has
+/// given a login or a certificate, so that the command does not act as a different user. The certificate is left out if
+/// the user has given one, or may not read its key.
 fn usable_credentials(global: &Global, mut credentials: Variables) -> Result<Variables, CommandError> {
-    let is_denied = |path: &&Path| fs::File::open(path).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
+    let is_denied = |path: &&Path| fs::File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     let own_key = global.tls.cert_key.as_deref().filter(|key| key.starts_with("/etc/ios/tls")).filter(is_denied);
     if let (Some(key), Some(restart)) = (own_key, systemctl("restart")) {
         let key = key.display();
-        let why = format!("the service cannot read {key}. As root:\n  chown -R ios:ios /etc/ios/tls && {restart}");
-        return Err(CommandError::new(Exit::Usage, why));
+        let message = format!("the service cannot read {key}. As root:\n  chown -R ios:ios /etc/ios/tls && {restart}");
+        return Err(CommandError::new(Exit::Usage, message));
     }
     let has_certificate = global.tls.cert.is_some() || global.tls.cert_key.is_some();
     let has_user = has_certificate || global.login.name().is_some();
     let denied_key = credentials.get("IOS_CERT_KEY").filter(|key| is_denied(&Path::new(key))).map(|key| quoted(key));
     if let Some(key) = denied_key.as_ref().filter(|_| !has_user && global.tls.cacert.is_none()) {
-        let why = format!(
+        let message = format!(
             "you may not read {key}, the key of this machine. Repeat the command with sudo, or name your own \
              certificate with --cacert, --cert and --cert-key"
         );
-        return Err(CommandError::new(Exit::Usage, why));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     let omits_certificate = has_certificate || denied_key.is_some();
     credentials.retain(|name, _| {
@@ -120,7 +127,8 @@ fn usable_credentials(global: &Global, mut credentials: Variables) -> Result<Var
     Ok(credentials)
 }
 
-/// A file with secrets is only for root. Other users bring their own credentials.
+/// Reads a file of variables. A file that is missing or unreadable counts as empty: only root may read one with
+/// secrets, and other users bring their own credentials.
 fn read(path: &str) -> Result<Variables, CommandError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(parse(&text)),
@@ -129,7 +137,8 @@ fn read(path: &str) -> Result<Variables, CommandError> {
     }
 }
 
-/// Reads lines `NAME=VALUE`. Libraries for such files expand `$`, which systemd does not.
+/// Parses lines of the form `NAME=VALUE`. No library is used, because those for such files expand `$`, and systemd does
+/// not.
 fn parse(text: &str) -> Variables {
     let assignment = |line: &str| {
         let (name, value) = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-/// The heading and the commands of each group. Every command that is not hidden is in exactly one.
+/// The heading and the commands of each group. Every command that is not hidden is in exactly one group.
 pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Try Ios", &["dev", "repl"]),
     ("Read and write keys", &["get", "put", "delete", "ls", "count", "exists", "cas", "incr", "txn", "watch", "lease"]),
@@ -56,7 +56,7 @@ mod tests {
     fn every_command_is_in_exactly_one_group() {
         let root = Arguments::command();
         let mut visible: Vec<_> =
-            root.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
+            root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
         let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
         visible.sort_unstable();
         grouped.sort_unstable();
@@ -65,8 +65,8 @@ mod tests {
 
     #[test]
     fn help_lists_each_command_under_its_heading() {
-        for word in ["--help", "-h", "help"] {
-            let help = Arguments::parse_from(&["ios", word].map(OsString::from), &[]).unwrap_err().to_string();
+        for help_argument in ["--help", "-h", "help"] {
+            let help = Arguments::parse_from(&["ios", help_argument].map(OsString::from), &[]).unwrap_err().to_string();
             for (heading, names) in GROUPS {
                 let (_, rest) = help.split_once(&format!("\n\n{heading}:\n")).unwrap_or_else(|| panic!("{help}"));
                 let rows = rest.lines().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));

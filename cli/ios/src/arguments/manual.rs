@@ -11,10 +11,10 @@ use clap_mangen::{
 };
 use std::{fs, io, path::Path};
 
-pub fn run(program: Command, directory: &Path) -> Result<Exit, CommandError> {
-    let program = with_global_options_once(program.disable_help_subcommand(true));
-    let written = fs::create_dir_all(directory).and_then(|()| write_pages(&program, directory));
-    written.map(|()| Exit::Ok).map_err(|error| CommandError::system(&format!("write {}", directory.display()), error))
+pub fn run(root: Command, directory: &Path) -> Result<Exit, CommandError> {
+    let root = with_global_options_once(root.disable_help_subcommand(true));
+    let result = fs::create_dir_all(directory).and_then(|()| write_pages(&root, directory));
+    result.map(|()| Exit::Ok).map_err(|error| CommandError::system(&format!("write {}", directory.display()), error))
 }
 
 fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
@@ -32,11 +32,12 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     subcommands.try_for_each(|subcommand| write_pages(subcommand, directory))
 }
 
-/// A section that keeps its line breaks. A short first line such as `Examples:` becomes the heading.
+/// Renders `text` as a section of a man page that keeps its line breaks. A short first line such as `Examples:` becomes
+/// the heading.
 fn section(text: &StyledStr) -> Roff {
     let text = text.to_string();
-    let headed = text.split_once(":\n").filter(|(heading, _)| heading.split_whitespace().count() <= 2);
-    let (heading, body) = headed.unwrap_or(("Notes", &text));
+    let heading_and_body = text.split_once(":\n").filter(|(heading, _)| heading.split_whitespace().count() <= 2);
+    let (heading, body) = heading_and_body.unwrap_or(("Notes", &text));
     let mut roff = Roff::new();
     roff.control("SH", [heading.to_uppercase().as_str()]).control("nf", []);
     for line in body.lines() {

@@ -87,7 +87,9 @@ impl Arguments {
         let line: Vec<OsString> = std::env::args_os().collect();
         Self::parse_from(&line, &variables()).unwrap_or_else(|error| {
             // The error may quote a key or a value, which `clap` would print without escaping it.
-            if error.use_stderr() && line.iter().any(|word| word.to_string_lossy().contains(output::is_unprintable)) {
+            if error.use_stderr()
+                && line.iter().any(|argument| argument.to_string_lossy().contains(output::is_unprintable))
+            {
                 output::notice(error.to_string().trim_end());
                 std::process::exit(error.exit_code())
             }
@@ -101,17 +103,17 @@ impl Arguments {
     /// set.
     pub fn parse_from(line: &[OsString], variables: &[String]) -> Result<Self, clap::Error> {
         let mut command = Self::command().mut_args(without_empty_variable);
-        if let Some(why) = misspelt_variable(variables, &command) {
-            return Err(command.error(ErrorKind::UnknownArgument, why));
+        if let Some(message) = misspelt_variable(variables, &command) {
+            return Err(command.error(ErrorKind::UnknownArgument, message));
         }
         let line = &spellings::translate(&command, line)
-            .map_err(|advice| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{advice}\n")))?;
+            .map_err(|hint| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{hint}\n")))?;
         let matches = command.try_get_matches_from_mut(line);
         let matches = matches.map_err(|error| match error.kind() {
             // Laying out the help takes time, so it is done only when help is shown.
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                let program = groups::with_groups(Self::command().mut_args(without_empty_variable));
-                with_global_options_once(program).try_get_matches_from(line).err().unwrap_or(error)
+                let root = groups::with_groups(Self::command().mut_args(without_empty_variable));
+                with_global_options_once(root).try_get_matches_from(line).err().unwrap_or(error)
             }
             _ => spellings::with_hint(&Self::command(), line, error),
         })?;
@@ -121,13 +123,15 @@ impl Arguments {
         if source("config") == Some(ValueSource::CommandLine) && source("endpoints") == Some(ValueSource::EnvVariable) {
             arguments.global.endpoints.clear();
         }
-        if arguments.global.show_revision && !matches!(&arguments.command, Some(Command::Kv(it)) if it.changes_keys()) {
-            let why = "--show-revision applies only to commands that change keys; for others, try --output json";
-            return Err(command.error(ErrorKind::ArgumentConflict, why));
+        if arguments.global.show_revision
+            && !matches!(&arguments.command, Some(Command::Kv(kv_command)) if kv_command.changes_keys())
+        {
+            let message = "--show-revision applies only to commands that change keys; for others, try --output json";
+            return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
         let Some(format) = explicit_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
-        let why = match &arguments.command {
+        let message = match &arguments.command {
             Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints only the bytes of the value",
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
             Some(command) if command.accepts_output_format() => return Ok(arguments),
@@ -136,7 +140,7 @@ impl Arguments {
             }
             Some(_) => "this command has only one output format",
         };
-        Err(command.error(ErrorKind::ArgumentConflict, format!("--output and --json do not apply here: {why}")))
+        Err(command.error(ErrorKind::ArgumentConflict, format!("--output and --json do not apply here: {message}")))
     }
 }
 
@@ -146,9 +150,10 @@ impl Arguments {
 fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_explicit = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_explicit("output"));
-    let words = line.iter().take_while(|word| *word != "--").map(|word| word.as_encoded_bytes());
+    let arguments = line.iter().take_while(|argument| *argument != "--").map(|argument| argument.as_encoded_bytes());
     let names = ["--json", "--output", "-o", "--write-out", "-w"];
-    let last_option = words.filter(|word| names.iter().any(|name| word.starts_with(name.as_bytes()))).last();
+    let last_option =
+        arguments.filter(|argument| names.iter().any(|name| argument.starts_with(name.as_bytes()))).last();
     let is_json = is_explicit("json") && (output.is_none() || last_option == Some(b"--json"));
     if is_json { Some(Format::Json) } else { output }
 }
@@ -200,7 +205,7 @@ pub enum Command {
     #[command(flatten)]
     Kv(KvCommand),
     #[command(flatten)]
-    LockRequest(LockingCommand),
+    Locking(LockingCommand),
     #[command(flatten)]
     Internal(InternalCommand),
     /// Show the state and the first problem of every member
@@ -356,9 +361,9 @@ impl Command {
 
     /// Whether the command accepts `--output`.
     fn accepts_output_format(&self) -> bool {
-        use Command::{Completion, Dev, Init, Kv, LockRequest, Repl, Restore, Serve};
+        use Command::{Completion, Dev, Init, Kv, Locking, Repl, Restore, Serve};
         match self {
-            LockRequest(command) => matches!(command, LockingCommand::Leader { .. } | LockingCommand::Locks { .. }),
+            Locking(command) => matches!(command, LockingCommand::Leader { .. } | LockingCommand::Locks { .. }),
             Command::Ui(_) => false,
             Command::Quorum(command) => !command.scenario,
             Command::Tls(command) => command.is_list(),

@@ -33,7 +33,7 @@ fn wrap(text: &str) -> String {
     wrapped
 }
 
-/// The name of an argument, and its meaning.
+/// Returns the name of an argument and its description, both as Markdown.
 fn describe(argument: &Arg) -> (String, String) {
     let takes_value = argument.get_action().takes_values();
     let value = argument.get_value_names().filter(|_| takes_value).map(|names| names.join(" "));
@@ -64,12 +64,13 @@ fn describe(argument: &Arg) -> (String, String) {
     (format!("`{name}`"), meaning)
 }
 
-/// For each description of an argument, the first command that has it.
+/// Maps the name and description of each argument to the first command that has this argument.
 type Described = BTreeMap<(String, String), String>;
 
 /// Lists the arguments of a command. For an option that an earlier command describes, it links to that command.
 fn arguments(path: &str, command: &Command, described: &mut Described) -> String {
-    let is_listed = |it: &&Arg| !it.is_hide_set() && !["help", "version"].contains(&it.get_id().as_str());
+    let is_listed =
+        |argument: &&Arg| !argument.is_hide_set() && !["help", "version"].contains(&argument.get_id().as_str());
     let mut text = String::new();
     let mut shared = BTreeMap::<String, Vec<String>>::new();
     for argument in command.get_arguments().filter(is_listed) {
@@ -88,7 +89,7 @@ fn arguments(path: &str, command: &Command, described: &mut Described) -> String
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|it| it.get_name() != "help")
+    command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help")
 }
 
 /// The sections of a command and of its subcommands. `path` is the command as a user types it.
@@ -105,8 +106,10 @@ fn sections(path: &str, command: &Command, described: &mut Described) -> String 
         text += "\n";
     }
     text += &arguments(path, command, described);
-    let visible = subcommands(command).filter(|it| !it.is_hide_set());
-    text.extend(visible.map(|it| sections(&format!("{path} {}", it.get_name()), it, described)));
+    let visible = subcommands(command).filter(|subcommand| !subcommand.is_hide_set());
+    text.extend(
+        visible.map(|subcommand| sections(&format!("{path} {}", subcommand.get_name()), subcommand, described)),
+    );
     text
 }
 
@@ -152,8 +155,8 @@ fn shell_commands(line: &str) -> Vec<Vec<OsString>> {
         } else if is_quoted || !" |;&<>()".contains(character) {
             word.push(character);
         } else {
-            let ended = Some(std::mem::take(&mut word)).filter(|word| !word.is_empty());
-            commands.last_mut().unwrap().extend(ended.map(OsString::from));
+            let finished_word = Some(std::mem::take(&mut word)).filter(|word| !word.is_empty());
+            commands.last_mut().unwrap().extend(finished_word.map(OsString::from));
             commands.extend((character != ' ').then(Vec::new));
         }
     }

@@ -111,7 +111,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
 ];
 
 /// Rows of (Ios commands, options of other programs that these commands lack, what to do instead).
-const OPTION_HINT: &[(&str, &str, &str)] = &[
+const OPTION_HINTS: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
     ("put", "--ignore-value", "specify the value again: ios put KEY VALUE --lease ID"),
@@ -137,9 +137,9 @@ const OPTION_HINT: &[(&str, &str, &str)] = &[
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
 
-/// Ios commands that take different arguments in `etcdctl` or `redis-cli`. Each has advice that is shown if the number
+/// Ios commands that take different arguments in `etcdctl` or `redis-cli`. Each has a hint that is shown if the number
 /// of arguments is wrong.
-const ARGUMENT_HINT: &[(&str, &str)] = &[
+const ARGUMENT_HINTS: &[(&str, &str)] = &[
     ("put", "quote a value that contains spaces. To read the value from standard input: ios put KEY --file -"),
     ("delete", USE_PREFIX),
     ("exists", "to test several keys: ios txn 'exists A; exists B'"),
@@ -216,9 +216,11 @@ pub fn is_foreign_command(word: &[u8]) -> bool {
     TRANSLATIONS.iter().chain(HINTS).any(|(pattern, _)| is_one_of(word, pattern.split(' ').next().unwrap_or_default()))
 }
 
-/// Translates a command line to Ios syntax. Fails with advice if Ios lacks the command.
+/// Translates a command line to Ios syntax. If Ios lacks the command, fails with a message that suggests an
+/// alternative.
 pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, String> {
-    let (mut line, position) = (line.to_vec(), command_position(root, line));
+    let position = command_position(root, line);
+    let mut line = line.to_vec();
     let Some(first) = line.get(position) else { return Ok(line) };
     let ios_command = root.find_subcommand(first.to_ascii_lowercase());
     // Without this check, the redis-cli option `-h HOST` would print the help and exit with 0.
@@ -234,9 +236,9 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     let is_longer_match = |pattern: &'static str| {
         pattern.split(' ').count() > translated_word_count && match_pattern(pattern, words).is_some()
     };
-    if let Some((pattern, advice)) = HINTS.iter().find(|(pattern, _)| is_longer_match(pattern)) {
+    if let Some((pattern, hint)) = HINTS.iter().find(|(pattern, _)| is_longer_match(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
-        return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
+        return Err(format!("Ios has no '{}' in this form\n\n  tip: {hint}", typed.display()));
     } else if let Some((length, replacement)) = translation {
         line.splice(position..position + length, replacement);
     } else if match_pattern("lock ls|list", words).is_some() && !words.iter().any(|word| word == "--") {
@@ -255,31 +257,31 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     Ok(line.into_iter().filter_map(translate_option).chain(after_options).collect())
 }
 
-/// Adds advice to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
+/// Adds a hint to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
 pub fn with_hint(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
     let mut tips = match error.get(ContextKind::Suggested) {
         Some(ContextValue::StyledStrs(tips)) => tips.clone(),
         _ => Vec::new(),
     };
-    let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+    let hint = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
             let applies = |scope, options| applies_to(command, scope) && is_one_of(option.as_bytes(), options);
-            let Some((_, _, advice)) = OPTION_HINT.iter().find(|(scope, options, _)| applies(scope, options)) else {
+            let Some((_, _, hint)) = OPTION_HINTS.iter().find(|(scope, options, _)| applies(scope, options)) else {
                 return error;
             };
             // The option is not a typo, so spelling suggestions would mislead.
             tips.clear();
             error.remove(ContextKind::SuggestedArg);
-            Some(advice)
+            Some(hint)
         }
         (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, _) => {
-            ARGUMENT_HINT.iter().find(|(name, _)| *name == command).map(|(_, advice)| advice)
+            ARGUMENT_HINTS.iter().find(|(name, _)| *name == command).map(|(_, hint)| hint)
         }
         _ => None,
     };
-    if let Some(advice) = advice {
-        tips.push(StyledStr::from(*advice));
+    if let Some(hint) = hint {
+        tips.push(StyledStr::from(*hint));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error

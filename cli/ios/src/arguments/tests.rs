@@ -1,4 +1,4 @@
-//! Mistakes on the command line are refused with a hint that shows the correct form.
+//! Tests of the command line: equivalent spellings, the help, and the hints with which mistakes are rejected.
 
 use super::*;
 use clap::CommandFactory;
@@ -9,13 +9,13 @@ fn the_clap_definition_is_consistent() {
 }
 
 fn parse(line: &str) -> Result<Arguments, String> {
-    let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-    Arguments::parse_from(&words, &[]).map_err(|error| error.to_string())
+    let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+    Arguments::parse_from(&arguments, &[]).map_err(|error| error.to_string())
 }
 
 #[test]
 fn mistyped_option_is_not_parsed_as_data() {
-    for (line, advice) in [
+    for (line, hint) in [
         ("ios put --endpoint 127.0.0.1:1", "'--endpoints'"),
         ("ios put key --content", "'-- --content'"),
         ("ios get -k", "'-- -k'"),
@@ -31,7 +31,7 @@ fn mistyped_option_is_not_parsed_as_data() {
         ("ios ls --limit 0", "leave it out to print all keys"),
     ] {
         let error = parse(line).unwrap_err();
-        assert!(error.contains(advice), "{line}: {error}");
+        assert!(error.contains(hint), "{line}: {error}");
     }
     let arguments = parse("ios --timeout 1s cas -- -k -1 --2").unwrap();
     assert!(matches!(arguments.command, Some(Command::Kv(KvCommand::Cas { key, first, second: Some(second), .. }))
@@ -54,7 +54,7 @@ fn every_duration_and_size_takes_units() {
     ] {
         assert_same(line, equivalent);
     }
-    for (line, advice) in [
+    for (line, hint) in [
         ("ios --timeout 0 count", "longer than zero"),
         ("ios lease grant 5M", "such as 500ms, 90s, 5m"),
         ("ios cluster set session_ttl=60", "a number and a unit"),
@@ -62,7 +62,7 @@ fn every_duration_and_size_takes_units() {
         ("ios bench run --seconds 1500ms", "in steps of 1s"),
     ] {
         let error = parse(line).unwrap_err();
-        assert!(error.contains(advice), "{line}: {error}");
+        assert!(error.contains(hint), "{line}: {error}");
     }
 }
 
@@ -137,7 +137,7 @@ fn etcdctl_and_redis_cli_spellings_parse_like_their_ios_equivalents() {
 
 #[test]
 fn unsupported_commands_suggest_the_ios_equivalent() {
-    for (line, advice) in [
+    for (line, hint) in [
         ("alarm list", "ios doctor"),
         ("acl setuser ada", "ios user add"),
         ("defrag", "ios compact"),
@@ -168,10 +168,11 @@ fn unsupported_commands_suggest_the_ios_equivalent() {
         ("-p 6379 get k", "--endpoints HOST:PORT"),
     ] {
         let error = parse(&format!("ios {line}")).unwrap_err();
-        assert!(error.starts_with("error: ") && error.contains(advice), "{line}: {error}");
+        assert!(error.starts_with("error: ") && error.contains(hint), "{line}: {error}");
     }
 }
 
+/// Asserts that two command lines parse to the same arguments.
 fn assert_same(line: &str, other: &str) {
     let meaning = |line| format!("{:?}", parse(line).unwrap_or_else(|error| panic!("{line}: {error}")));
     assert_eq!(meaning(line), meaning(other), "{line}");
@@ -231,29 +232,33 @@ fn options_of(command: &clap::Command) -> Vec<&str> {
     command.get_arguments().filter(|option| !option.is_hide_set()).filter_map(clap::Arg::get_long).collect()
 }
 
-fn check_help_below(path: &str, parent: &clap::Command, global: &[&str]) {
+/// Checks that the help of every subcommand of `parent`, at any depth, lists its own options but no global ones.
+fn check_help_below(path: &str, parent: &clap::Command, global_options: &[&str]) {
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let path = format!("{path} {}", command.get_name());
-        let own = options_of(command);
-        let bare = command.is_arg_required_else_help_set().then(|| path.clone());
-        for line in [format!("{path} -h"), format!("{path} --help"), format!("help {path}")].into_iter().chain(bare) {
+        let own_options = options_of(command);
+        let without_arguments = command.is_arg_required_else_help_set().then(|| path.clone());
+        for line in [format!("{path} -h"), format!("{path} --help"), format!("help {path}")]
+            .into_iter()
+            .chain(without_arguments)
+        {
             let help = help_of(&format!("ios {line}"));
             assert!(help.contains("`ios --help` lists the global options"), "{line}: {help}");
-            for option in own.iter().chain(global) {
-                assert_eq!(lists(&help, option), own.contains(option), "{line}: --{option}: {help}");
+            for option in own_options.iter().chain(global_options) {
+                assert_eq!(lists(&help, option), own_options.contains(option), "{line}: --{option}: {help}");
             }
         }
-        check_help_below(&path, command, global);
+        check_help_below(&path, command, global_options);
     }
 }
 
 #[test]
 fn help_of_a_command_lists_its_own_options_and_points_to_the_global_ones() {
-    let program = Arguments::command();
-    let global = options_of(&program);
+    let root = Arguments::command();
+    let global_options = options_of(&root);
     let help = help_of("ios --help");
-    assert!(global.iter().all(|option| lists(&help, option)), "{help}");
-    check_help_below("", &program, &global);
+    assert!(global_options.iter().all(|option| lists(&help, option)), "{help}");
+    check_help_below("", &root, &global_options);
     assert!(lists(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");
     assert_eq!(help_of("ios --timeout 1s put --json --help"), help_of("ios put --help"));
 }

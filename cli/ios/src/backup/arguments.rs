@@ -105,10 +105,10 @@ fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
 }
 
 impl Identity {
-    /// Opens a backup or an archive with these keys.
+    /// Opens a backup or an archive, and decrypts it with the keys from `--identity`.
     pub fn open(&self, target: &Path) -> Result<Archive, CommandError> {
         let identities = self.identity.as_deref().map(Identities::read).transpose().map_err(BackupError::from)?;
         let decryption = Decryption { identities, allow_unencrypted: self.allow_unencrypted };
-        Ok(Archive::open(target, self.timeline, decryption, Arc::new(|it| notice(it)))?)
+        Ok(Archive::open(target, self.timeline, decryption, Arc::new(|event| notice(event)))?)
     }
 }

@@ -18,7 +18,7 @@ use crate::{
 };
 use arguments::{Backup, BackupCommand};
 use iosdb_backup::{
-    BackupError, Job, Location, Notice, RequestError, SERIES_RETRY_DELAY, Schedule, Taken, Target, follow,
+    BackupError, CompletedBackup, Job, Location, Notice, RequestError, SERIES_RETRY_DELAY, Schedule, Target, follow,
 };
 use iosdb_client::StoreError;
 use iosdb_net::clock::{Clock, until};
@@ -46,20 +46,20 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         every,
         keep,
         warn_after,
-        notify: Arc::new(|it| {
+        notify: Arc::new(|event| {
             // Only now may `systemctl start` succeed: the cluster has accepted the user, and the target is usable.
-            if matches!(it, Notice::ArchiveBegins { .. } | Notice::ArchiveContinues { .. }) {
-                systemd::notify_ready(&it.to_string());
+            if matches!(event, Notice::ArchiveBegins { .. } | Notice::ArchiveContinues { .. }) {
+                systemd::notify_ready(&event.to_string());
             }
-            notice(it)
+            notice(event)
         }),
         checksums: Default::default(),
     };
     if arguments.follow {
         let dir = Location::of(path).map_err(BackupError::from)?;
-        let (stop, stops) = mpsc::channel();
-        signals::survive_reloads(move |signal| _ = stop.send(signal))?;
-        signals::clean_up_and_exit(follow(&job, dir, Schedule { flush_every, keep_for }, &stops)?);
+        let (stop_sender, stop_signals) = mpsc::channel();
+        signals::survive_reloads(move |signal| _ = stop_sender.send(signal))?;
+        signals::clean_up_and_exit(follow(&job, dir, Schedule { flush_every, keep_for }, &stop_signals)?);
     }
     systemd::notify_ready("taking full backups");
     let Some(every) = every else {
@@ -86,7 +86,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
 
 /// Takes one backup, and prints its file, revision, member and size.
 fn take_backup(global: &Global, job: &Job, path: &Path) -> Result<(), CommandError> {
-    let Taken { path, target, head: Head { cluster, member, revision, time, .. }, bytes } = job.take(path)?;
+    let CompletedBackup { path, target, head: Head { cluster, member, revision, time, .. }, bytes } = job.take(path)?;
     let text = match global.output.unwrap_or(Format::Simple) {
         Format::Json => json!({
             "operation": "backup", "file": path.display().to_string(), "cluster": cluster.to_string(),
@@ -97,11 +97,11 @@ fn take_backup(global: &Global, job: &Job, path: &Path) -> Result<(), CommandErr
             format!("{}: revision {revision} from {member}, {bytes} bytes", path.display())
         }
     };
-    print_beside(&target, &text)
+    print_for_user(&target, &text)
 }
 
 /// Prints text for the user: to standard output, or to standard error if the backup goes to standard output.
-pub fn print_beside(target: &Target, text: &str) -> Result<(), CommandError> {
+pub fn print_for_user(target: &Target, text: &str) -> Result<(), CommandError> {
     if matches!(target, Target::Stdout) {
         notice(text);
         return Ok(());
@@ -123,11 +123,11 @@ impl From<BackupError> for CommandError {
             Request(RequestError { error: error @ StoreError::Misconfigured(_), .. }) => error.into(),
             Request(request) | NoRevision(request) => {
                 let error = Self::from(request.error);
-                // The message lists the failed connections already.
+                // The message already lists the failed connections, so a timeout is not reported as the cause.
                 let cause = error.cause.filter(|cause| *cause != Cause::Timeout);
                 Self { message, cause, ..error }.caused_by(request.connections.errors())
             }
-            Unreachable(why) => Self::new(Exit::Unreachable, message).caused_by(why.errors()),
+            Unreachable(unreachable) => Self::new(Exit::Unreachable, message).caused_by(unreachable.errors()),
             OtherCluster | NoSource(_) | CopiesFailed(_) | StreamCutOff { .. } => Self::new(Exit::Unreachable, message),
             ThreadExited => Self::new(Exit::Invariant, message),
         }

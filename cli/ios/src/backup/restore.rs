@@ -65,9 +65,10 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         };
         notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
     }
-    // A cluster that the restored one has replaced is no sign of a wrong choice.
+    // Warn about other clusters in the directory, because the operator may have chosen the wrong one. Ancestors of the
+    // restored cluster are expected there, so they cause no warning.
     let timelines = archive.timelines().unwrap_or_default();
-    let ancestors = &timelines[..timelines.iter().position(|it| it.cluster == head.cluster).unwrap_or(0)];
+    let ancestors = &timelines[..timelines.iter().position(|timeline| timeline.cluster == head.cluster).unwrap_or(0)];
     let mut others = archive.other_clusters(head.cluster);
     others.retain(|other| ancestors.iter().all(|ancestor| ancestor.cluster != *other));
     if !ancestors.is_empty() {
@@ -108,14 +109,14 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
 }
 
 fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
-    let advice = occupied_hint(&error, global, data);
-    if advice.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
+    let hint = occupied_hint(&error, global, data);
+    if hint.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
         return CommandError::server(error);
     }
-    let advice = advice.as_deref().unwrap_or(". Use a new directory, or move the existing directory away first");
-    let why =
-        format!("data directory {} holds a member's data already, so nothing was restored{advice}", data.display());
-    CommandError::new(Exit::Usage, why)
+    let hint = hint.as_deref().unwrap_or(". Use a new directory, or move the existing directory away first");
+    let message =
+        format!("data directory {} holds a member's data already, so nothing was restored{hint}", data.display());
+    CommandError::new(Exit::Usage, message)
 }
 
 fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {
@@ -130,7 +131,7 @@ fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandErr
     Ok(Exit::Ok)
 }
 
-/// What an operator needs to notice that this is the wrong backup.
+/// Describes the origin of a backup, so that an operator notices if it is the wrong one.
 fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authentication: bool) -> String {
     let authentication = if has_authentication { "on" } else { "off" };
     let source = if *cluster == etcd::CLUSTER { "etcd".to_owned() } else { format!("the cluster {cluster} at {time}") };
@@ -142,6 +143,7 @@ fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authenticati
     text
 }
 
+/// Warns if the clock of this machine looks wrong, because the first revision is derived from the time of day.
 fn check_clock(origin: Origin, head: &Head) {
     let now = utc(unix_ns());
     if let Some(warning) = iosdb_server::clock_warning(origin) {

@@ -139,7 +139,7 @@ pub struct LoadOptions {
 }
 
 fn persistence(text: &str) -> Result<Persistence, String> {
-    let named = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
+    let found = Persistence::ALL.into_iter().find(|(name, _)| *name == text);
     let choices = || format!("choose one of {}", Persistence::ALL.map(|(name, _)| name).join(", "));
-    named.map(|(_, persistence)| persistence).ok_or_else(choices)
+    found.map(|(_, persistence)| persistence).ok_or_else(choices)
 }

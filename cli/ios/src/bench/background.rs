@@ -48,9 +48,9 @@ pub struct BackgroundLoad {
 pub struct BackgroundResult {
     pub watches: u32,
     pub leases: u32,
-    /// The time from the answer to a write until the arrival of its watch event, in nanoseconds.
+    /// The time from the response to a write until the arrival of its watch event, in nanoseconds.
     pub event_latency: Histogram<u64>,
-    /// The number of watch events that never arrived although their write was answered.
+    /// The number of watch events that never arrived although their write was acknowledged.
     pub missing_events: u64,
 }
 
@@ -80,7 +80,7 @@ impl BackgroundClient {
         let client = Self { thread, stop };
         match ready_receiver.recv() {
             Ok(()) => Ok(client),
-            // The thread has ended with an error, which `stop` returns.
+            // The thread has exited with an error, which `stop` returns.
             Err(_) => client.stop().and(Err(CommandError::new(Exit::Error, "the background load did not start"))),
         }
     }
@@ -104,11 +104,11 @@ struct Worker {
     background: BackgroundLoad,
     driver: Driver,
     started_at: Time,
-    /// Answered writes of the watched key, by revision.
+    /// Acknowledged writes of the watched key, by revision.
     writes: BTreeMap<Revision, Write>,
-    /// The number of events, by revision, that arrived before the answer to their write.
+    /// The number of events, by revision, that arrived before the response to their write.
     early_events: BTreeMap<Revision, u32>,
-    /// Writes of the watched key that are still waiting for an answer.
+    /// Writes of the watched key that are still waiting for a response.
     pending_writes: BTreeSet<OperationId>,
     event_latency: Histogram<u64>,
 }
@@ -117,6 +117,7 @@ fn key(kind: &str, number: u32) -> Vec<u8> {
     format!("bench-{kind}/{number}").into_bytes()
 }
 
+/// The id of the lease with this number. The arbitrary offset keeps it apart from small lease ids.
 fn lease(number: u32) -> LeaseId {
     LeaseId(0x6e6f_0000_0000 + u64::from(number))
 }
@@ -154,6 +155,7 @@ impl Worker {
             let wake_at = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
             self.poll(wake_at.min(now + Nanos::millis(100)))?;
         }
+        // Wait a little for the events of the last writes, so that they are not counted as missing.
         let end = self.driver.now() + Nanos::secs(2);
         while self.missing_events() > 0 && self.driver.now() < end {
             self.poll(end)?;
@@ -176,14 +178,14 @@ impl Worker {
     fn poll(&mut self, limit: Time) -> Result<(), CommandError> {
         self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
-        for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {
+        for Completion { operation, outcome, at: completed_at, .. } in self.driver.completions().collect::<Vec<_>>() {
             if self.pending_writes.remove(&operation)
                 && let Outcome::Done { revision, .. } = outcome
             {
                 let event_count = self.early_events.remove(&revision).unwrap_or(0);
-                // Events that arrived before the answer count with a latency of zero.
+                // Events that arrived before the response count with a latency of zero.
                 (0..event_count).for_each(|_| self.event_latency.saturating_record(0));
-                self.writes.insert(revision, Write { responded_at: at, event_count });
+                self.writes.insert(revision, Write { responded_at: completed_at, event_count });
             }
         }
         while let Some(event) = self.driver.next_watch_event() {
@@ -192,8 +194,8 @@ impl Worker {
                     self.driver.add_watch_credit(watch, payload.len());
                     List::<Event<'_>>::new(&payload).items().for_each(|event| self.record_event(event.revision, now));
                 }
-                WatchEvent::Ended { why, .. } => {
-                    return Err(CommandError::new(Exit::Error, format!("a watch has ended: {why}")));
+                WatchEvent::Ended { why: reason, .. } => {
+                    return Err(CommandError::new(Exit::Error, format!("a watch has ended: {reason}")));
                 }
             }
         }
@@ -210,7 +212,7 @@ impl Worker {
         }
     }
 
-    /// The number of watch events that have not arrived yet for answered writes.
+    /// The number of watch events that have not arrived yet for acknowledged writes.
     fn missing_events(&self) -> u64 {
         self.writes
             .values()
@@ -230,8 +232,8 @@ impl Worker {
             let limit = self.driver.now() + TIMEOUT;
             self.driver.run_iteration(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
             while let Some(event) = self.driver.next_watch_event() {
-                if let WatchEvent::Ended { why, .. } = event {
-                    return Err(CommandError::new(Exit::Error, format!("a watch cannot be opened: {why}")));
+                if let WatchEvent::Ended { why: reason, .. } = event {
+                    return Err(CommandError::new(Exit::Error, format!("a watch cannot be opened: {reason}")));
                 }
                 open_count += 1;
             }
@@ -283,8 +285,8 @@ impl Worker {
                 completed += 1;
                 match outcome {
                     Outcome::Done { revision, .. } => highest = highest.max(revision),
-                    Outcome::NotDone { why } => return Err(CommandError::not_done(&why)),
-                    Outcome::Unknown { why } => return Err(CommandError::unknown(&why)),
+                    Outcome::NotDone { why: reason } => return Err(CommandError::not_done(&reason)),
+                    Outcome::Unknown { why: reason } => return Err(CommandError::unknown(&reason)),
                 }
             }
         }

@@ -54,8 +54,8 @@ impl Servers {
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
         let cluster = find_cluster(endpoints, tls().as_ref(), QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
-        let ask = move |endpoint: &str| ask_members(cluster?, resolve(endpoint)?);
-        let reported = Race::new(endpoints.to_vec(), ask).find_map(|(_, addresses)| addresses);
+        let query = move |endpoint: &str| query_member_addresses(cluster?, resolve(endpoint)?);
+        let reported = Race::new(endpoints.to_vec(), query).find_map(|(_, addresses)| addresses);
         if let Some(reported) = reported {
             addresses = reported;
         }
@@ -67,7 +67,7 @@ impl Servers {
             is_local.then(|| sockets.copied().collect::<Vec<u64>>())
         };
         let sockets_per_member: Vec<Vec<u64>> =
-            addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
+            addresses.iter().filter_map(local_sockets).filter(|sockets| !sockets.is_empty()).collect();
         let socket_owners = socket_owners(&sockets_per_member.concat().into_iter().collect());
         let found_members = sockets_per_member
             .iter()
@@ -85,7 +85,7 @@ impl Servers {
     /// Reads the CPU time used so far.
     pub fn cpu_time(&self) -> CpuTime {
         let client = thread_cpu_time();
-        // If a server process has ended, the sum would be incomplete, so the servers' time is reported as unknown.
+        // If a server process has exited, the sum would be incomplete, so the servers' time is reported as unknown.
         let sum: Option<u64> = self.pids.iter().map(|pid| cpu_time(*pid)).sum();
         let servers = sum.filter(|_| !self.pids.is_empty()).map(Nanos);
         CpuTime { client, servers }
@@ -96,8 +96,9 @@ fn resolve(endpoint: &str) -> Option<SocketAddr> {
     Address::from(endpoint).find(Duration::from_nanos(QUERY_TIMEOUT.0)).ok()?.into_iter().next()
 }
 
-/// Asks the member at `address` for the client addresses of all members. `None` if that member is in another cluster.
-fn ask_members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
+/// Queries the member at `address` for the client addresses of all members. Returns `None` if the request fails or that
+/// member is in another cluster.
+fn query_member_addresses(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
     match send_request(at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>

@@ -51,8 +51,8 @@ impl CsvFiles {
     /// Appends a run to `results.csv`.
     pub fn append_run(&mut self, clients: u32, total: Nanos, per_second: f64, kbps: f64) -> Result<(), CommandError> {
         let row = format!("{clients},{},{per_second:.2},{kbps:.2}", total.0 / 1_000_000);
-        let written = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
-        written.map_err(|error| write_error(&self.directory, error))
+        let result = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
+        result.map_err(|error| write_error(&self.directory, error))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The load generator: one thread that simulates many clients over shared connections.
 //!
-//! *Closed loop.* Each client sends a request, waits for the answer, pauses for the configured interval, and starts
+//! *Closed loop.* Each client sends a request, waits for the response, pauses for the configured interval, and starts
 //! again. So a slow server gets fewer requests.
 //!
 //! *Open loop.* Request `i` is due `i / rate` seconds after the start. An idle client then sends the request at once;
@@ -147,8 +147,8 @@ fn run_requests(
             completed += 1;
             match completion.outcome {
                 Outcome::Done { .. } => last_error,
-                Outcome::NotDone { why } => Some(CommandError::not_done(&why)),
-                Outcome::Unknown { why } => Some(CommandError::unknown(&why)),
+                Outcome::NotDone { why: reason } => Some(CommandError::not_done(&reason)),
+                Outcome::Unknown { why: reason } => Some(CommandError::unknown(&reason)),
             }
         });
         if let Some(last_error) = last_error {
@@ -321,8 +321,8 @@ impl<'a> Generator<'a> {
         self.measurement.record(request.is_read, latency, &completion);
         if let Some(csv_files) = self.csv_files.as_mut().filter(|_| succeeded) {
             let start = request.due.0.wrapping_add(self.unix_offset_ns);
-            let written = csv_files.append_request(start, number, latency, completion.attempts, request.is_read);
-            written.map_err(|error| CommandError::system("write latency.csv", error))?;
+            let result = csv_files.append_request(start, number, latency, completion.attempts, request.is_read);
+            result.map_err(|error| CommandError::system("write latency.csv", error))?;
         }
         Ok(())
     }

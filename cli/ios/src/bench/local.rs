@@ -14,7 +14,7 @@ use std::{fs, path::Path};
 
 const BOOTSTRAP_TIMEOUT: Nanos = Nanos::secs(30);
 
-/// A temporary directory, removed when this value is dropped or a signal ends the process.
+/// A temporary directory, removed when this value is dropped or a signal terminates the process.
 pub struct TempDir(TemporaryPath);
 
 impl TempDir {
@@ -34,7 +34,7 @@ impl TempDir {
     }
 }
 
-/// True if the command line specifies no cluster.
+/// Whether a temporary cluster is needed, because the command line specifies no cluster.
 pub fn is_needed(global: &Global) -> bool {
     global.endpoints.is_empty() && global.config.is_none()
 }

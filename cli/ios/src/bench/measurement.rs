@@ -41,9 +41,9 @@ pub struct Failures {
 }
 
 impl Failures {
-    fn add(&mut self, why: impl ToString) {
+    fn add(&mut self, reason: impl ToString) {
         self.count += 1;
-        self.last_reason = Some(why.to_string());
+        self.last_reason = Some(reason.to_string());
     }
 }
 
@@ -72,8 +72,8 @@ impl Measurement {
                 let latencies = if is_read { &mut self.gets } else { &mut self.puts };
                 latencies.saturating_record(latency.0);
             }
-            Outcome::NotDone { why } => self.not_done.add(why),
-            Outcome::Unknown { why } => self.unknown.add(why),
+            Outcome::NotDone { why: reason } => self.not_done.add(reason),
+            Outcome::Unknown { why: reason } => self.unknown.add(reason),
         }
     }
 

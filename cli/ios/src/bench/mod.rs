@@ -168,7 +168,8 @@ fn run_once(
     Ok((plan, measurement))
 }
 
-/// The bar is shown only on a terminal. It has no colours, so it needs no option to disable colours.
+/// Creates a progress bar, which is shown only on a terminal. It has no colours, so it needs no option to disable
+/// colours.
 fn progress_bar(clients: u32) -> ProgressBar {
     let target = if stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let style = ProgressStyle::with_template("{msg} [{wide_bar}] {percent:>3} %").expect("the template is valid");

@@ -54,7 +54,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let endpoints = endpoints(&global)?;
     let client_error = |error| CommandError::system("run a client", error);
     check_ports(&endpoints)?;
-    // A `Store` would add the hand-over to its thread to each latency.
+    // Use the driver directly, because a `Store` would add the hand-over to its background thread to each latency.
     let mut driver = Driver::new(&endpoints, client_options().into()).map_err(client_error)?.with_tls(tls());
     let mut clock = Clock::default();
     let mut puts = histogram();
@@ -66,13 +66,13 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
         let started = clock.now();
         let result = match driver.call(Access::Write, request, global.timeout).map_err(client_error)? {
             Outcome::Done { .. } => Ok(()),
-            Outcome::NotDone { why } => Err(CommandError::not_done(&why)),
-            Outcome::Unknown { why } => Err(CommandError::unknown(&why)),
+            Outcome::NotDone { why: reason } => Err(CommandError::not_done(&reason)),
+            Outcome::Unknown { why: reason } => Err(CommandError::unknown(&reason)),
         };
         result.map_err(|error| with_connection_errors(error, &driver.connection_errors()))?;
-        let took = clock.now().since(started);
+        let latency = clock.now().since(started);
         if round >= WARM_UP_PUTS {
-            puts.saturating_record(took.0);
+            puts.saturating_record(latency.0);
             probe.write_once()?;
         }
     }

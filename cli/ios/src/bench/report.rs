@@ -63,8 +63,8 @@ pub fn run(
     let unknown = &measurement.unknown;
     add_line(format!("done {}, not done {}, unknown {}", measurement.done(), not_done.count, unknown.count));
     for (outcome, failures) in [("not done", not_done), ("unknown", unknown)] {
-        if let Some(why) = &failures.last_reason {
-            add_line(format!("latest reason for \"{outcome}\": {why}"));
+        if let Some(reason) = &failures.last_reason {
+            add_line(format!("latest reason for \"{outcome}\": {reason}"));
         }
     }
     if measurement.retried_requests > 0 {

@@ -36,15 +36,15 @@ impl Schedule {
         match self {
             Schedule::Closed { idle_clients, .. } => drop(idle_clients.pop_front()),
             Schedule::Open { next, idle_clients, .. } => {
-                *next = *next + 1;
-                *idle_clients = *idle_clients - 1;
+                *next += 1;
+                *idle_clients -= 1;
             }
         }
     }
 
-    pub fn record_completion(&mut self, at: Time) {
+    pub fn record_completion(&mut self, completed_at: Time) {
         match self {
-            Schedule::Closed { idle_clients, interval } => idle_clients.push_back(at + *interval),
+            Schedule::Closed { idle_clients, interval } => idle_clients.push_back(completed_at + *interval),
             Schedule::Open { idle_clients, .. } => *idle_clients += 1,
         }
     }

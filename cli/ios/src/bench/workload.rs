@@ -3,7 +3,7 @@
 //! ```ini
 //! [config]
 //! reads = 50        ; percentage of requests that are reads
-//! interval = 0      ; milliseconds between an answer and the next request
+//! interval = 0      ; milliseconds between a response and the next request
 //! keys = 1000
 //! keySize = 8       ; bytes
 //! valueSize = 8     ; bytes
@@ -27,7 +27,7 @@ use std::path::Path;
 pub struct Workload {
     /// The percentage of requests that are reads.
     pub reads: u8,
-    /// The time that a client waits between an answer and its next request.
+    /// The time that a client waits between a response and its next request.
     pub interval: Nanos,
     /// The number of different keys.
     pub keys: u64,
@@ -188,8 +188,8 @@ impl RequestGenerator {
         self.rng_state ^= self.rng_state >> 12;
         self.rng_state ^= self.rng_state << 25;
         self.rng_state ^= self.rng_state >> 27;
-        let drawn = self.rng_state.wrapping_mul(0x2545_f491_4f6c_dd1d);
-        ((u128::from(drawn) * u128::from(limit)) >> 64) as u64
+        let random = self.rng_state.wrapping_mul(0x2545_f491_4f6c_dd1d);
+        ((u128::from(random) * u128::from(limit)) >> 64) as u64
     }
 }
 

@@ -36,7 +36,7 @@ use std::{
 /// The guard wakes at least this often, to notice a deadline that passed while the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// Processes that outlive the command get this long to exit on their own, but no longer than the grace period. Some
-/// need the time: `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
+/// need the time: `tee` in `exec > >(tee log)` sees the end of its input only when the command has exited.
 const LINGER_MAX: Nanos = Nanos::secs(2);
 /// Only Linux has subreapers: processes that adopt their orphaned descendants. On other systems, the guard reaches such
 /// descendants by signalling its own process group.
@@ -204,7 +204,7 @@ impl Guard {
     /// to skip their cleanup.
     fn interrupt(&mut self) {
         self.was_interrupted |= self.exit_code.is_none();
-        if self.sigterm_sent_at.is_none_or(|at| at + self.policy.grace < self.clock.now()) {
+        if self.sigterm_sent_at.is_none_or(|sent_at| sent_at + self.policy.grace < self.clock.now()) {
             self.forward(SIGTERM);
         }
     }

@@ -115,7 +115,7 @@ pub enum CommandEvent {
     Notice(String),
     /// These processes are still running after SIGKILL.
     Survivors(String),
-    /// The command has ended. Its descendants have ended too, unless [`Policy::allows_daemons`] is set.
+    /// The command has exited. Its descendants have exited too, unless [`Policy::allows_daemons`] is set.
     Ended(CommandExit),
 }
 

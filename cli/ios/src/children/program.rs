@@ -31,8 +31,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
     Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
-/// Builds a command that runs `program`. The program receives `signal` when the thread that started it ends,
-/// even if this process is killed by SIGKILL.
+/// Builds a command that runs `program`. The program receives `signal` when the thread that started it exits, even if
+/// this process is killed by SIGKILL.
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
 /// program is started through `ios tie`, which requests the signal.
@@ -48,7 +48,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
         return CommandError::system("request the parent-death signal", error);
     }
-    // The parent may have ended before the signal was requested.
+    // The parent may have exited before the signal was requested.
     if std::os::unix::process::parent_id() != parent {
         crate::process::signals::exit_with_signal(signal);
     }
@@ -64,7 +64,10 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
         true => vec![program.into()],
         false => {
             let search_path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
-            env::split_paths(&search_path).map(|directory| directory.join(program)).filter(|it| it.is_file()).collect()
+            env::split_paths(&search_path)
+                .map(|directory| directory.join(program))
+                .filter(|path| path.is_file())
+                .collect()
         }
     };
     let mut first_error = None;
@@ -75,12 +78,12 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
         }
     }
     Err(first_error.unwrap_or_else(|| {
-        let advice = match Path::new(program).is_file() {
+        let hint = match Path::new(program).is_file() {
             true => format!("; for the file in this directory, write ./{}", program.display()),
             false if program.as_bytes().contains(&b' ') => "; for a shell command line, write: sh -c 'LINE'".to_owned(),
             false => String::new(),
         };
-        CommandError::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{advice}", program.display()))
+        CommandError::new(Exit::CommandNotFound, format!("cannot run {}: not found in PATH{hint}", program.display()))
     }))
 }
 

@@ -41,8 +41,8 @@ impl Process {
 pub fn check() -> Result<(), CommandError> {
     let shows_self = fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == &*std::process::id().to_string());
     if cfg!(target_os = "linux") && !shows_self {
-        let why = "/proc does not show this process; mount it with: mount -t proc proc /proc";
-        return Err(CommandError::system("supervise a command", why));
+        let reason = "/proc does not show this process; mount it with: mount -t proc proc /proc";
+        return Err(CommandError::system("supervise a command", reason));
     }
     Ok(())
 }

@@ -21,8 +21,9 @@ use std::{
 
 /// Timeout for name resolution, and for probing an address.
 const TIMEOUT: Nanos = Nanos::secs(2);
-/// How long members get to answer at their own addresses, to show that this machine is in their network.
-const NEIGHBOUR_TIMEOUT: Nanos = Nanos::millis(500);
+/// How long to wait for the members to respond at their recorded addresses. A response shows that this machine is in
+/// their network.
+const NETWORK_CHECK_TIMEOUT: Nanos = Nanos::millis(500);
 
 fn resolve(address: &str) -> io::Result<IpAddr> {
     Address::from(address).find(Duration::from_nanos(TIMEOUT.0)).map(|found| found[0].ip())
@@ -33,7 +34,8 @@ pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     // Only an address of this machine can be bound.
     let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
     std::thread::scope(|scope| {
-        let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_local(&it.peer)))).collect();
+        let lookups: Vec<_> =
+            file.members.iter().map(|member| (member.id, scope.spawn(|| is_local(&member.peer)))).collect();
         lookups.into_iter().filter_map(|(id, lookup)| lookup.join().ok()?.then_some(id)).collect()
     })
 }
@@ -87,9 +89,10 @@ pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) ->
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
         let current = membership.voters.get(id);
         for port in PORTS {
-            let is_new = |address: &&String| current.and_then(|disk| port.address_in(&disk.addresses)) != Some(address);
+            let is_new =
+                |address: &&String| current.and_then(|voter| port.address_in(&voter.addresses)) != Some(address);
             let Some(address) = port.address_in(addresses).filter(is_new) else { continue };
-            let checked = match PORTS
+            let result = match PORTS
                 .iter()
                 .find(|other| **other != port && other.address_in(addresses) == Some(address))
             {
@@ -105,23 +108,24 @@ pub fn check_change(membership: &Membership, change: &Change, timeout: Nanos) ->
                 None => check_host(membership, *id, port, address)
                     .and_then(|()| check_port(membership, *id, port, address, timeout)),
             };
-            checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
+            result.map_err(|reason| format!("{address} cannot be the `{}` address of {id}: {reason}", port.key()))?;
         }
     }
     Ok(())
 }
 
-/// Whether addresses mean the same here as to the members. Behind a forwarded port or a balancer they do not. One
-/// answer among many is no proof, because a forwarded port may have the address of its member.
+/// Whether addresses mean the same on this machine as they do to the members. Behind a forwarded port or a load
+/// balancer they do not. With more than two voters, two members must respond, because a single forwarded port may
+/// happen to have the same address as its member.
 fn is_in_network_of(membership: &Membership) -> bool {
     let addresses: BTreeSet<String> =
-        membership.voters.values().filter_map(|disk| disk.addresses.client.clone()).collect();
-    let ours = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
+        membership.voters.values().filter_map(|voter| voter.addresses.client.clone()).collect();
+    let own_cluster = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     let mut race = Race::new(addresses, move |address| {
-        let answer = send_request(at(address), &ClientRequest::new(0, Body::Members), NEIGHBOUR_TIMEOUT);
-        matches!(answer, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|it| it.id) == ours)
+        let response = send_request(at(address), &ClientRequest::new(0, Body::Members), NETWORK_CHECK_TIMEOUT);
+        matches!(response, Ok(ClientResponse::Members { cluster, .. }) if cluster.map(|remote| remote.id) == own_cluster)
     });
-    race.finish_within(NEIGHBOUR_TIMEOUT);
+    race.finish_within(NETWORK_CHECK_TIMEOUT);
     race.filter(|(_, is_member)| *is_member).nth(usize::from(membership.voters.len() > 2)).is_some()
 }
 
@@ -135,20 +139,25 @@ fn check_host(membership: &Membership, id: NodeId, port: Port, address: &str) ->
     if port == Port::Etcd || !is_loopback(address) {
         return Ok(());
     }
-    let mut others =
-        membership.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
+    let mut others = membership
+        .voters
+        .iter()
+        .filter(|(other, _)| **other != id)
+        .filter_map(|entry| port.address_in(&entry.1.addresses));
     match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
         Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
         None => Ok(()),
     }
 }
 
-/// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
+/// Probes `address`, and fails if it is unreachable or the wrong server responds. A closed port is acceptable for an
 /// existing member, which listens at its new address only after a restart.
 fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, timeout: Nanos) -> Result<(), String> {
     let cluster = membership.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match send_request(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
-        Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
+        Ok(ClientResponse::Members { cluster: Some(remote), .. })
+            if cluster.is_some_and(|own_cluster| own_cluster != remote.id) =>
+        {
             Err("a member of another cluster answers there".to_owned())
         }
         Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {
@@ -160,9 +169,9 @@ fn check_port(membership: &Membership, id: NodeId, port: Port, address: &str, ti
         }
         Err(RequestError::NotDelivered(_)) if membership.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(RequestError::NotDelivered(_)) => Err(format!("nothing listens there, although {id} is running")),
-        Err(RequestError::NoResponse(MemberError::WrongPort(found))) => match (found, port) {
+        Err(RequestError::NoResponse(MemberError::WrongPort(port_kind))) => match (port_kind, port) {
             (WrongPort::Peer, Port::Peer) | (WrongPort::Http, Port::Etcd) => Ok(()),
-            _ => Err(found.to_string()),
+            _ => Err(port_kind.to_string()),
         },
         // A TLS failure is expected at a peer port, which accepts no clients.
         Err(RequestError::NoResponse(error @ (MemberError::Tls(_) | MemberError::TlsRequired)))

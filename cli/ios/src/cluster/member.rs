@@ -1,4 +1,5 @@
-//! `ios member`: lists the members of a running cluster, and adds, replaces, moves, places and removes them.
+//! `ios member`: lists the members of a running cluster, adds, replaces, moves and removes them, and sets their roles
+//! and zones.
 
 use crate::{
     cluster::{
@@ -122,13 +123,13 @@ pub struct Move {
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
     let mut operator = global.cluster().operator()?;
     let timeout = global.cluster().member_timeout();
-    operator.on_wait(|why| notice(format_args!("waiting, up to --timeout: {why}")));
+    operator.on_wait(|reason| notice(format_args!("waiting, up to --timeout: {reason}")));
     let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global, &operator.membership()?),
         MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.membership()?)?, false),
-        MemberCommand::Add { members, placement: place, force } => {
+        MemberCommand::Add { members, placement, force } => {
             let edit = Edit { add: members.ids(), ..members.edit() };
-            (place.apply(global, &operator.membership_for(&edit)?, edit)?, force)
+            (placement.apply(global, &operator.membership_for(&edit)?, edit)?, force)
         }
         MemberCommand::Set(set) => (set.edit(&operator.membership()?)?, false),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
@@ -141,20 +142,21 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let may_survive_less = !matches!(command, MemberCommand::Set(Set { force: false, .. }));
     let check_addresses = |membership: &Membership, change: &Change| match check_change(membership, change, timeout) {
-        // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
-        // because the cluster needs the new disk to regain its redundancy.
-        Err(why) if is_forced || !edit.replace.is_empty() => {
-            notice(format_args!("warning: {why}"));
+        // With `--force`, a failed address check causes only a warning. The same holds when a member's data directory
+        // is replaced, because the cluster needs the new one to regain its redundancy.
+        Err(reason) if is_forced || !edit.replace.is_empty() => {
+            notice(format_args!("warning: {reason}"));
             Ok(())
         }
-        checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+        result => result.map_err(|reason| format!("{reason}. If the address is correct anyway, add --force")),
     };
     let outcome = operator.change_if(&edit, force, |membership, change| {
         check_survival(membership, change, may_survive_less).and_then(|()| check_addresses(membership, change))
     })?;
-    // A removal is often needed although it leaves less, as that of a dead member.
-    if let Some(why) = shortfall(&outcome.before, &outcome.after.as_change()) {
-        notice(format_args!("warning: {}; see `ios quorum`", why.replace("would", "will")));
+    // Only warn if the cluster now survives fewer failures, because a removal is often necessary anyway, for example
+    // that of a dead member.
+    if let Some(reason) = shortfall(&outcome.before, &outcome.after.as_change()) {
+        notice(format_args!("warning: {}; see `ios quorum`", reason.replace("would", "will")));
     }
     if global.output == Some(Format::Json) {
         let Membership { in_force, .. } = &outcome.after;
@@ -178,7 +180,7 @@ impl Reserve {
         let mut edit = Edit::default();
         for id in &self.ids {
             let peer = address(&self.peer.replace("{id}", &id.0.to_string()));
-            let peer = peer.map_err(|why| CommandError::new(Exit::Usage, format!("--peer: {why}")))?;
+            let peer = peer.map_err(|reason| CommandError::new(Exit::Usage, format!("--peer: {reason}")))?;
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
@@ -203,15 +205,15 @@ impl Members {
 
 // ---- The list.
 
-/// One disk in the list, or a reservation for which none is connected.
+/// One row of `ios member ls`: a voter, a learner, or a reservation whose member has not joined yet.
 struct Row<'a> {
     id: NodeId,
     disk: Option<&'a MembershipEntry>,
     addresses: &'a Addresses,
-    /// What the disk does now. For a member that does not lead, that is its configured role.
+    /// The current role: leader, learner or reserved. For any other member, this is its configured role.
     role: &'static str,
     placement: Placement,
-    /// How many committed entries the disk is missing, if that is known.
+    /// How many committed entries the member is missing, if that is known.
     lag: Option<u64>,
 }
 
@@ -239,24 +241,24 @@ fn rows<'a>(
     membership: &'a Membership,
     commit_indexes: &BTreeMap<NodeId, Index>,
 ) -> impl Iterator<Item = Row<'a>> + use<'a> {
-    let row = |id: &NodeId, disk: &'a MembershipEntry, role, commit_index: Option<Index>| Row {
+    let row = |id: &NodeId, entry: &'a MembershipEntry, role, commit_index: Option<Index>| Row {
         id: *id,
-        disk: Some(disk),
-        addresses: &disk.addresses,
+        disk: Some(entry),
+        addresses: &entry.addresses,
         role,
         placement: membership.placement(*id),
         lag: commit_index.map(|index| membership.commit_index.0.saturating_sub(index.0)),
     };
     let role =
         |id: &NodeId| if membership.leader == Some(*id) { "leader" } else { membership.placement(*id).role.name() };
-    let voters = membership.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
+    let voters = membership.voters.iter().map(|(id, entry)| row(id, entry, role(id), commit_indexes.get(id).copied()));
     let learners =
-        membership.learners.iter().map(|(id, disk)| row(id, disk, ReportedRole::Learner.name(), disk.commit_index));
+        membership.learners.iter().map(|(id, entry)| row(id, entry, ReportedRole::Learner.name(), entry.commit_index));
     let reserved = membership.reservations.iter().filter(|(id, _)| !membership.learners.contains_key(id));
-    let reserved = reserved.map(|(id, it)| Row {
+    let reserved = reserved.map(|(id, reservation)| Row {
         id: *id,
         disk: None,
-        addresses: &it.addresses,
+        addresses: &reservation.addresses,
         role: "reserved",
         placement: membership.placement(*id),
         lag: None,
@@ -269,9 +271,9 @@ fn rows<'a>(
 impl Row<'_> {
     fn cells(&self) -> Vec<String> {
         let addresses = self.addresses;
-        let silent = self.disk.and_then(|disk| disk.silent);
+        let silence = self.disk.and_then(|disk| disk.silent);
         let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_nonce(disk.nonce));
-        let last_contact = silent.map(|silent| match silent.0 / Nanos::secs(1).0 {
+        let last_contact = silence.map(|silence| match silence.0 / Nanos::secs(1).0 {
             0 => "now".to_owned(),
             seconds @ ..120 => format!("{seconds} s ago"),
             seconds @ ..7200 => format!("{} min ago", seconds / 60),
@@ -290,7 +292,8 @@ impl Row<'_> {
 
     fn json(&self) -> serde_json::Value {
         let Addresses { peer, client, etcd, .. } = self.addresses;
-        let (disk, silent) = (self.disk.map(|disk| disk.nonce.to_string()), self.disk.and_then(|disk| disk.silent));
+        let disk = self.disk.map(|entry| entry.nonce.to_string());
+        let silent = self.disk.and_then(|entry| entry.silent);
         serde_json::json!({
             "id": self.id.0, "disk": disk, "role": self.role, "peer": peer, "client": client, "etcd": etcd,
             "member_role": self.placement.role.name(), "zone": self.placement.zone(),

@@ -61,7 +61,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
 }
 
 fn disarm(global: &Global) -> Result<Exit, CommandError> {
-    // This waits for a leader, and explains a denial.
+    // The result is not needed. The call waits for a leader, and gives a clear error if access is denied.
     global.cluster().operator()?.membership()?;
     let members = query_all(&global.cluster())?;
     let report = leader(&members).and_then(|leader| leader.response.as_ref().ok());
@@ -80,7 +80,8 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Changes the configuration, and waits until the new one is in force. Only with `force` may the cluster survive less.
+/// Changes the configuration, and waits until the new one is in force. A change after which the cluster survives fewer
+/// failures is rejected unless `force` is set.
 pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
     Ok(global
         .cluster()
@@ -92,8 +93,8 @@ impl From<ClusterError> for CommandError {
     fn from(error: ClusterError) -> Self {
         match error {
             ClusterError::Config(error) => error.into(),
-            ClusterError::NoResponse(ref why) => {
-                Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors())
+            ClusterError::NoResponse(ref unreachable) => {
+                Self::new(Exit::Unreachable, error.to_string()).caused_by(unreachable.errors())
             }
             ClusterError::Change(error) => error.into(),
         }
@@ -103,8 +104,8 @@ impl From<ClusterError> for CommandError {
 impl From<ChangeError> for CommandError {
     fn from(error: ChangeError) -> Self {
         let exit = match &error {
-            ChangeError::Unreachable(why) => {
-                return Self::new(Exit::Unreachable, error.to_string()).caused_by(why.errors());
+            ChangeError::Unreachable(unreachable) => {
+                return Self::new(Exit::Unreachable, error.to_string()).caused_by(unreachable.errors());
             }
             ChangeError::Edit(EditError::NotAMember(_)) | ChangeError::Invalid(_) => Exit::Usage,
             ChangeError::Edit(_)

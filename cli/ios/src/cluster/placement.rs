@@ -5,7 +5,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::{
         Global,
-        selection::{select, unknown},
+        selection::{select, unknown_selector_message},
     },
     process::output::notice,
 };
@@ -41,9 +41,10 @@ pub struct Set {
     pub force: bool,
 }
 
+/// Parses `WHO[=ROLE]`, where `WHO` selects a member or a zone.
 fn assignment(text: &str) -> Result<(String, Option<ConfiguredRole>), String> {
-    let (who, role) = text.split_once('=').map_or((text, None), |(who, role)| (who, Some(role)));
-    Ok((who.to_owned(), role.map(str::parse).transpose()?))
+    let (selector, role) = text.split_once('=').map_or((text, None), |(selector, role)| (selector, Some(role)));
+    Ok((selector.to_owned(), role.map(str::parse).transpose()?))
 }
 
 fn in_zone(zone: &str) -> Addresses {
@@ -51,23 +52,26 @@ fn in_zone(zone: &str) -> Addresses {
 }
 
 impl NewPlacement {
+    /// The role for new member `id`. The first of these applies: `--role`, its reservation, a role other than voter
+    /// that the member reports from its own configuration, the file of `--config`, and finally voter.
     pub fn role(&self, global: &Global, membership: &Membership, id: NodeId) -> Result<ConfiguredRole, CommandError> {
-        let reserved = membership.reservations.get(&id).map(|reservation| reservation.role);
-        let configured = || {
+        let reserved_role = membership.reservations.get(&id).map(|reservation| reservation.role);
+        let configured_role = || {
             let cluster = global.cluster();
             let address = membership.learners.get(&id)?.addresses.client.as_ref()?;
             let report = query_report(cluster.at(address), cluster.member_timeout());
-            let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
+            let report =
+                report.inspect_err(|error| notice(format_args!("warning: {id} does not tell its role: {error}")));
             Some(report.ok()?.host.configured_role).filter(|role| *role != ConfiguredRole::Voter)
         };
-        Ok(match self.role.or(reserved).or_else(configured) {
+        Ok(match self.role.or(reserved_role).or_else(configured_role) {
             Some(role) => role,
             None if global.config.is_some() => connection::file(global)?.configuration.role(id),
             None => ConfiguredRole::Voter,
         })
     }
 
-    /// Places the members that `edit` adds. Those that are members already stay as they are.
+    /// Sets the role and the zone of the members that `edit` adds. Those that are already members stay as they are.
     pub fn apply(&self, global: &Global, membership: &Membership, mut edit: Edit) -> Result<Edit, CommandError> {
         for id in edit.add.iter().filter(|id| !membership.voters.contains_key(id)) {
             edit.roles.insert(id, self.role(global, membership, id)?);
@@ -79,16 +83,17 @@ impl NewPlacement {
 
 impl Set {
     pub fn edit(&self, membership: &Membership) -> Result<Edit, CommandError> {
-        let usage = |why| CommandError::new(Exit::Usage, why);
-        let known: BTreeMap<_, _> = membership.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).collect();
+        let usage = |message| CommandError::new(Exit::Usage, message);
+        let members: BTreeMap<_, _> =
+            membership.voters.iter().map(|(id, voter)| (*id, voter.addresses.clone())).collect();
         let mut edit = Edit { settings: Vec::from_iter(self.quorum.clone().map(Setting::Quorum)), ..Edit::default() };
-        for (who, role) in &self.members {
-            let selected = select(who, &known).map_err(usage)?;
-            if selected.iter().any(|id| !known.contains_key(&id)) {
-                return Err(usage(unknown(who, &known)));
+        for (selector, role) in &self.members {
+            let selected = select(selector, &members).map_err(usage)?;
+            if selected.iter().any(|id| !members.contains_key(&id)) {
+                return Err(usage(unknown_selector_message(selector, &members)));
             }
             if role.is_none() && self.zone.is_none() {
-                return Err(usage(format!("nothing to set for {who}: write {who}=ROLE, or add --zone ZONE")));
+                return Err(usage(format!("nothing to set for {selector}: write {selector}=ROLE, or add --zone ZONE")));
             }
             for id in selected.iter() {
                 edit.roles.extend(role.map(|role| (id, role)));

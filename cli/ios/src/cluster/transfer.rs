@@ -13,10 +13,11 @@ use iosdb_core::{
 
 pub fn run(global: &Global, to: Option<NodeId>) -> Result<Exit, CommandError> {
     match leader::command(global, &Admin::Transfer { to })? {
-        (old, ClientResponse::Done { .. }) => print(successor(old), global),
+        (old_leader, ClientResponse::Done { .. }) => print(successor(old_leader), global),
         (_, ClientResponse::Rejected { rejection: Rejection::Deposed { .. }, .. }) => {
-            let why = "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
-            Err(CommandError::new(Exit::Unknown, why))
+            let message =
+                "outcome unknown: the leader stepped down, but no new leader appeared in time; see `ios status`";
+            Err(CommandError::new(Exit::Unknown, message))
         }
         (_, ClientResponse::Rejected { rejection, .. }) => {
             Err(CommandError::new(Exit::NotDone, format!("not done: {rejection}")))
@@ -37,8 +38,9 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> 
     Ok(Exit::Ok)
 }
 
-fn successor(mut old: Leader) -> Option<NodeId> {
-    match old.send_request(Admin::Status).ok()? {
+/// Queries the old leader for the new one.
+fn successor(mut old_leader: Leader) -> Option<NodeId> {
+    match old_leader.send_request(Admin::Status).ok()? {
         ClientResponse::Status { status, .. } => status.leader,
         _ => None,
     }

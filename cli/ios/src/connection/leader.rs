@@ -21,18 +21,19 @@ use iosdb_core::{
 use iosdb_net::clock::Clock;
 use std::time::Duration;
 
-/// The pause before the members are asked again during an election.
+/// The pause before the members are tried again during an election.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The member that is taken for the leader, and a connection through which it answers.
+/// The member that is believed to be the leader, and a connection to it or to a member that relays requests to it.
 pub struct Leader {
     pub node: NodeId,
     connection: DirectConnection,
 }
 
 impl Leader {
-    /// Asks this member, and then through it the leader that it names.
-    fn follow_and_ask(&mut self, request: &Admin) -> Result<ClientResponse, RequestError> {
+    /// Sends `request` to this member. If it names another member as the leader, sends the request again over the same
+    /// connection, to be relayed to that leader.
+    fn send_following_redirect(&mut self, request: &Admin) -> Result<ClientResponse, RequestError> {
         match self.send_request(request.clone())? {
             ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(leader) }, .. } => {
                 self.node = leader;
@@ -47,13 +48,13 @@ impl Leader {
     }
 }
 
-/// Sends `request` to the leader, and returns its answer. While members answer but none leads, the search is repeated
-/// until the timeout. That is safe, because a refused request has no effect.
+/// Sends `request` to the leader, and returns its response. While members respond but none leads, the search is
+/// repeated until the timeout. That is safe, because a rejected request has no effect.
 pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientResponse), CommandError> {
     let mut clock = Clock::default();
     let timeout = global.timeout;
     let started = clock.now();
-    let not_found = |why: Unreachable| CommandError::unreachable("no leader was found; ", why);
+    let not_found = |unreachable: Unreachable| CommandError::unreachable("no leader was found; ", unreachable);
     let endpoints = endpoints(global)?;
     let cluster = find_cluster(&endpoints, tls().as_ref(), timeout).map_err(not_found)?;
     let find = move |endpoint: &str| {
@@ -65,7 +66,7 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
         let mut race = Race::new(endpoints.clone(), find);
         let is_rejection = |error: &MemberError| matches!(error, MemberError::Refused(_));
         while let Some((endpoint, found)) = race.next() {
-            let error = match found.map(|mut leader| (leader.follow_and_ask(request), leader)) {
+            let error = match found.map(|mut leader| (leader.send_following_redirect(request), leader)) {
                 Ok((Ok(ClientResponse::Rejected { rejection, .. }), _))
                     if matches!(rejection, Rejection::NotLeader { .. } | Rejection::NotReady | Rejection::NoData) =>
                 {
@@ -75,12 +76,13 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
                 Err(error) | Ok((Err(RequestError::NotDelivered(error)), _)) => error,
                 // The command may have taken effect, so it is not retried: another member could execute it again.
                 Ok((Err(RequestError::NoResponse(error)), _)) => {
-                    let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
-                    return Err(CommandError::new(Exit::Unknown, why));
+                    let message = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
+                    return Err(CommandError::new(Exit::Unknown, message));
                 }
             };
             if is_rejection(&error) {
-                // The longer this member knows no leader, the longer it pays to wait for the others.
+                // This member knows no leader, so wait only briefly for the other endpoints before the next round. The
+                // wait grows with the time spent so far, so that a slow endpoint eventually gets its chance.
                 race.finish_within(Nanos(clock.now().since(started).0 / 4) + RETRY_INTERVAL.into());
             }
             errors.push(&endpoint, error);

@@ -71,19 +71,19 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
     Ok(global.cluster().addresses()?)
 }
 
-/// Appends advice about TLS to the message of a command that has failed.
+/// If a command has failed because of its TLS settings, appends a hint to the error message.
 pub fn with_hint(mut error: CommandError) -> CommandError {
-    if let Some(Cause::Tls(advice)) = error.cause {
-        error.message += &format!("\n{advice}");
+    if let Some(Cause::Tls(hint)) = error.cause {
+        error.message += &format!("\n{hint}");
     }
     error
 }
 
-/// Probes the endpoints. Fails only if every probe ends with an error that [is permanent](MemberError::is_permanent).
+/// Probes the endpoints. Fails only if every probe fails with an error that [is permanent](MemberError::is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let permanent_error = |endpoint: &str| {
-        let answer = send_request(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
-        answer.err().map(MemberError::from).filter(MemberError::is_permanent)
+        let response = send_request(at(endpoint), &ClientRequest::new(0, Body::Members), Cluster::PROBE_TIMEOUT);
+        response.err().map(MemberError::from).filter(MemberError::is_permanent)
     };
     let probes = Race::new(endpoints.to_vec(), permanent_error);
     let errors = probes.map(|(endpoint, error)| Some((endpoint, error?))).collect::<Option<_>>();
@@ -92,7 +92,7 @@ pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
 
 pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
     let invalid =
-        |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
+        |reason: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {reason}; expected HOST:PORT"));
     names::resolve(text).map_err(|error| invalid(error.to_string()))
 }
 
@@ -108,7 +108,7 @@ pub fn open_as(global: &Global, program: String) -> Result<Store, CommandError> 
     Ok(store.with_read_mode(global.read.unwrap_or_default()))
 }
 
-/// Runs `body` with a new client, and then ends its session.
+/// Runs `body` with a new client, and then closes its session.
 pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, CommandError>) -> Result<T, CommandError> {
     let store = open(global)?;
     let result = body(&store).map_err(|error| explain_timeout(&store, error));
@@ -116,10 +116,10 @@ pub fn with_store<T>(global: &Global, body: impl FnOnce(&Store) -> Result<T, Com
     result
 }
 
-/// Fails if a different cluster now answers at the client's addresses. Without this check, the client would wait
+/// Fails if a different cluster now responds at the client's addresses. Without this check, the client would wait
 /// forever for the original cluster.
 pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
-    // Any key will do: the read only tests whether the original cluster still answers at another address.
+    // Any key will do: the read only tests whether the original cluster still responds at another address.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
         Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use crate::{
     process::output::notice,
 };
 use iosdb_admin::members;
-use iosdb_backup::future;
+use iosdb_backup::future_threshold;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
@@ -20,7 +20,7 @@ pub enum PointInTime {
     Time(UnixTime),
     /// A time that was given without its date or its zone. See [`PointInTime::announce`].
     Completed(UnixTime),
-    /// The time that an age means by this machine's clock. See [`count_ages_by_cluster`].
+    /// A time that was given as an age, and computed with this machine's clock. See [`resolve_ages_by_cluster_clock`].
     Age(UnixTime),
 }
 
@@ -49,22 +49,22 @@ impl PointInTime {
         }
     }
 
-    /// The revision of the state at this moment.
+    /// The revision of the state at this point in time.
     pub fn revision(self, store: &Store) -> Result<Revision, CommandError> {
         let time = match self {
             PointInTime::Revision(revision) => return Ok(revision),
             PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => time,
         };
         let (revision, current) = search(store, time)?;
-        let future = future();
+        let future = future_threshold();
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
-        // be older than the requested moment, so `revision` cannot be trusted.
+        // be older than the requested time, so `revision` cannot be trusted.
         if revision < current && time < future && search(store, future)?.0 == revision {
-            let why = format!(
+            let message = format!(
                 "not done: the changes after revision {revision} have timestamps in the future; give a revision \
                  instead of a time, and see `ios doctor`"
             );
-            return Err(CommandError::new(Exit::NotDone, why));
+            return Err(CommandError::new(Exit::NotDone, message));
         }
         Ok(revision)
     }
@@ -87,7 +87,7 @@ fn timestamp(time: UnixTime) -> Option<Timestamp> {
     Timestamp::from_millisecond(time.0.try_into().ok()?).ok()
 }
 
-/// A machine that has no setting for its zone runs in UTC.
+/// The time zone of this machine. It is UTC if none is configured, but an unknown zone in `TZ` is an error.
 fn local_zone() -> Result<TimeZone, String> {
     TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
         Some(name) => Err(format!("the time zone TZ={} is unknown; add a zone, as in 14:33Z", name.display())),
@@ -95,25 +95,29 @@ fn local_zone() -> Result<TimeZone, String> {
     })
 }
 
-/// A time for people: in the zone that options such as `--to 14:33` assume, and with its offset.
+/// Formats a time for the user, with its offset, in the local zone that options such as `--to 14:33` assume.
 pub fn local_text(time: UnixTime) -> String {
-    let local =
-        timestamp(time).map(|time| time.to_zoned_datetime(TimeZone::system())).filter(|it| it.offset().seconds() != 0);
-    local.map_or_else(|| time.to_string(), |it| format!("{:.3}", it.timestamp().display_with_offset(it.offset())))
+    let local = timestamp(time)
+        .map(|time| time.to_zoned_datetime(TimeZone::system()))
+        .filter(|zoned| zoned.offset().seconds() != 0);
+    local.map_or_else(
+        || time.to_string(),
+        |zoned| format!("{:.3}", zoned.timestamp().display_with_offset(zoned.offset())),
+    )
 }
 
-/// Parses a time that lacks its date, its zone, or both. Refuses it if two readings are likely.
+/// Parses a time that lacks its date, its zone, or both. Rejects it if it is ambiguous.
 fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<Timestamp, String> {
     let text = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
     let colon = text.find(':').unwrap_or(text.len());
-    let (text, zone) = match text[colon..].find(['Z', 'z', '+', '-']).map(|at| text.split_at(colon + at)) {
+    let (text, zone) = match text[colon..].find(['Z', 'z', '+', '-']).map(|position| text.split_at(colon + position)) {
         None => (&*text, zone()?),
         Some((text, "Z" | "z")) => (text, TimeZone::UTC),
         Some((text, offset)) => {
             (text, jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(offset).map_err(|_| FORMS)?)
         }
     };
-    // The parser would ignore a zone in another place or form.
+    // The parser would silently ignore a zone in any other position or form.
     if text.contains(['[', '+']) || text.matches('-').count() > 2 {
         return Err(FORMS.to_owned());
     }
@@ -121,10 +125,11 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
         let now = zone.to_datetime(now);
         let today = now.date().to_datetime(text.parse().map_err(|_| FORMS)?);
         let yesterday = today - SignedDuration::from_hours(24);
+        // A time up to 30 minutes ahead means today, and one at least 12 hours ahead means yesterday.
         match today.duration_since(now).as_mins() {
             ..30 => today,
             720.. => yesterday,
-            // This is often a time from another zone, and a revert to yesterday would take back a whole day.
+            // This is often a time from another zone, and a revert to yesterday would undo a whole day of changes.
             _ => {
                 return Err(format!(
                     "it is only {:.0} in that time zone; for yesterday, write {yesterday}, and for UTC, {text}Z",
@@ -144,15 +149,15 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
 }
 
 impl From<PointInTime> for Until {
-    fn from(moment: PointInTime) -> Self {
-        match moment {
+    fn from(point: PointInTime) -> Self {
+        match point {
             PointInTime::Revision(revision) => Until::Revision(revision),
             PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) => Until::Time(time),
         }
     }
 }
 
-/// Asks the cluster for the revision at `time`. Returns that revision and the current revision.
+/// Queries the cluster for the revision at `time`. Returns that revision and the current revision.
 fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), CommandError> {
     match store.execute(Operation::RevisionAt { time }) {
         Ok(Executed { revision, result: OperationResult::Number(found) }) => {
@@ -160,29 +165,33 @@ fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), Command
         }
         Ok(_) => Err(StoreError::UnexpectedReply.into()),
         Err(error @ StoreError::Refused(ExecutionError::TimeTooOld(oldest))) if oldest.is_known() => {
-            let advice = "To reach older states, use --archive with get, export, history or revert";
-            Err(CommandError::new(Exit::NotDone, format!("{error}\n{advice}")))
+            let hint = "To reach older states, use --archive with get, export, history or revert";
+            Err(CommandError::new(Exit::NotDone, format!("{error}\n{hint}")))
         }
         Err(error) => Err(error.into()),
     }
 }
 
 /// How many milliseconds the cluster's time is ahead of this machine's clock; zero if the two agree.
-pub fn clock_error(global: &Global) -> Result<i64, CommandError> {
-    let Some(theirs) = members::time_of_day(&global.cluster())? else {
+pub fn cluster_clock_offset_ms(global: &Global) -> Result<i64, CommandError> {
+    let Some(cluster_time) = members::time_of_day(&global.cluster())? else {
         notice("warning: no member tells its time, so ages rely on this machine's clock");
         return Ok(0);
     };
-    let ours = UnixTime::from_nanos(unix_ns());
-    let agree = theirs.since(ours).max(ours.since(theirs)) <= UnixTime::TOLERANCE;
-    Ok(if agree { 0 } else { theirs.0.wrapping_sub(ours.0).cast_signed() })
+    let local_time = UnixTime::from_nanos(unix_ns());
+    let agree = cluster_time.since(local_time).max(local_time.since(cluster_time)) <= UnixTime::TOLERANCE;
+    Ok(if agree { 0 } else { cluster_time.0.wrapping_sub(local_time.0).cast_signed() })
 }
 
-/// Makes ages independent of this machine's clock.
-pub fn count_ages_by_cluster(global: &Global, moments: [Option<&mut PointInTime>; 2]) -> Result<(), CommandError> {
-    for moment in moments.into_iter().flatten() {
-        if let PointInTime::Age(time) = *moment {
-            *moment = PointInTime::Time(time.shifted(clock_error(global)?));
+/// Converts each age into a time by the cluster's clock, so that the result is right even if this machine's clock is
+/// wrong.
+pub fn resolve_ages_by_cluster_clock(
+    global: &Global,
+    points: [Option<&mut PointInTime>; 2],
+) -> Result<(), CommandError> {
+    for point in points.into_iter().flatten() {
+        if let PointInTime::Age(time) = *point {
+            *point = PointInTime::Time(time.shifted(cluster_clock_offset_ms(global)?));
         }
     }
     Ok(())
@@ -190,7 +199,7 @@ pub fn count_ages_by_cluster(global: &Global, moments: [Option<&mut PointInTime>
 
 /// The revision of an option such as `--at`, if it is given.
 pub fn resolve(at: Option<PointInTime>, store: &Store) -> Result<Option<Revision>, CommandError> {
-    at.map(|moment| moment.revision(store)).transpose()
+    at.map(|point| point.revision(store)).transpose()
 }
 
 /// An age is subtracted from the current time on this machine.

@@ -37,10 +37,10 @@ impl Stream {
 }
 
 impl Read for Stream {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Self::Plain(socket) => socket.read(into),
-            Self::Encrypted(stream) => stream.read(into),
+            Self::Plain(socket) => socket.read(buffer),
+            Self::Encrypted(stream) => stream.read(buffer),
         }
     }
 }

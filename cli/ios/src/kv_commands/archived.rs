@@ -1,4 +1,4 @@
-//! `--archive`: instead of asking the cluster, the command replays an archive into an in-memory store, and reads from
+//! `--archive`: instead of querying the cluster, the command replays an archive into an in-memory store, and reads from
 //! that store. An archive consists of *bases* (full backups) and *segments* (files with the changes after a base).
 
 use super::{
@@ -24,11 +24,11 @@ use iosdb_store::{
 };
 use std::os::unix::ffi::OsStrExt;
 
-/// The archive is replayed in pieces, each starting at a base. If a piece yields fewer bytes of history than this, the
-/// next piece spans twice as many bases.
+/// The archive is replayed in several parts, each starting at a base. If one replay yields fewer bytes of history than
+/// this, the next one covers twice as many bases.
 const SMALL_HISTORY_BYTES: u64 = 16 << 20;
 
-/// Returns `None` for a command without `--archive`.
+/// Runs `command` on the archive of `--archive`. Returns `None` for a command without that option.
 pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, CommandError> {
     let source = match command {
         KvCommand::Get { source, .. } | KvCommand::Export { source, .. } => source,
@@ -62,6 +62,7 @@ impl FromArchive {
     }
 }
 
+/// A client that reads from the state of `backup` in memory.
 pub(super) fn client_of(mut backup: Backup) -> Store {
     Store::from_state(std::mem::take(backup.state.service_mut()))
 }
@@ -72,8 +73,9 @@ struct Search<'a> {
     catalog: &'a Catalog,
     /// The lower bound from `--from`: only changes after this point are printed.
     from: Option<Until>,
-    /// The bounds in the steady time of `catalog`.
+    /// `--from`, converted to the steady time of `catalog`.
     after: Option<Until>,
+    /// `--to`, converted in the same way.
     until: Until,
     query: ChangeQuery<'a>,
     printer: Printer<'a>,
@@ -82,8 +84,9 @@ struct Search<'a> {
 fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Exit, CommandError> {
     let timelines = archive.timelines()?;
     let Some(catalog) = timelines.last() else {
-        let why = format!("{} has no history; only an archive from `ios backup --follow` has one", archive.location);
-        return Err(CommandError::new(Exit::Usage, why));
+        let message =
+            format!("{} has no history; only an archive from `ios backup --follow` has one", archive.location);
+        return Err(CommandError::new(Exit::Usage, message));
     };
     let after = arguments.from.map(|from| match from {
         PointInTime::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
@@ -127,7 +130,7 @@ impl Search<'_> {
         if let Some(end) = catalog.end().filter(|end| self.until.reaches(*end)) {
             notice(format_args!("the archive ends at {}, with revision {}", end.time_of_day(), end.revision));
         }
-        let first = catalog.bases.first().filter(|first| !self.after.is_some_and(|it| it.reaches(**first)));
+        let first = catalog.bases.first().filter(|first| !self.after.is_some_and(|after| after.reaches(**first)));
         if let Some(first) = first.filter(|_| !self.printer.is_full()) {
             notice(format_args!("the archive begins at {}, with revision {}", first.time_of_day(), first.revision));
         }
@@ -145,8 +148,11 @@ impl Search<'_> {
     fn print(&mut self, Period { start, mut end }: Period) -> Result<(), CommandError> {
         let after = self.after;
         let mut bases_per_replay = 1;
-        let mut bases: Vec<_> = self.catalog.bases.range(start..=end).filter(|it| self.until.reaches(**it)).collect();
-        bases.drain(..bases.iter().rposition(|base| after.is_some_and(|it| it.reaches(**base))).unwrap_or(0));
+        let mut bases: Vec<_> =
+            self.catalog.bases.range(start..=end).filter(|base| self.until.reaches(**base)).collect();
+        bases.drain(
+            ..bases.iter().rposition(|base| after.is_some_and(|after_bound| after_bound.reaches(**base))).unwrap_or(0),
+        );
         while let Some(&start) = bases.drain(bases.len().saturating_sub(bases_per_replay)..).next()
             && self.needs(Period { start, end })
         {
@@ -176,17 +182,18 @@ impl Search<'_> {
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };
-            // The replay may end while a clock is wrong, and then shows wrong times. Steady time decides instead.
+            // The replay may end during a period in which a clock was wrong, and its times of day are then wrong too.
+            // So the lower bound is looked up by steady time.
             let after = self.after.map(|after| match after {
                 Until::Time(time) => Until::Revision(backup.state.service().revision_at_steady_time(time)),
                 revision => revision,
             });
             for page in client_of(backup).changes(ChangeQuery { first, ..self.query }) {
                 let changes = page?.changes;
-                let is_in_range = |it: &PastChange| {
-                    let after = if it.change.revision > base.revision { after } else { self.from };
+                let is_in_range = |past: &PastChange| {
+                    let after = if past.change.revision > base.revision { after } else { self.from };
                     !after.is_some_and(|after| {
-                        after.includes(it.unix_time().unwrap_or(UnixTime::UNKNOWN), it.change.revision)
+                        after.includes(past.unix_time().unwrap_or(UnixTime::UNKNOWN), past.change.revision)
                     })
                 };
                 let (in_range, too_old) = changes.split_at(changes.partition_point(is_in_range));

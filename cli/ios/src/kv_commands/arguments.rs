@@ -324,7 +324,7 @@ impl Prefix {
     /// The prefix that `--prefix` selects, or `None` if the command's argument is a plain key. If `--prefix` has no
     /// value and the command has no argument, the prefix is empty.
     pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, CommandError> {
-        let usage = |why| Err(CommandError::new(Exit::Usage, why));
+        let usage = |message| Err(CommandError::new(Exit::Usage, message));
         let Some(value) = &self.as_prefix else { return Ok(None) };
         // `etcdctl` accepts `=true` or `=false` after any flag.
         match (value.as_ref().map(|value| value.as_bytes()), argument.map(|argument| argument.as_bytes())) {
@@ -382,6 +382,7 @@ pub struct Undo {
     pub options: UndoOptions,
 }
 
+/// The revisions that `ios undo` reverses: all those of the operation that includes one revision, or an exact range.
 #[derive(Clone, Copy, Debug)]
 pub enum Revisions {
     Operation(Revision),

@@ -23,8 +23,8 @@ pub fn prefix(Delete { key, prefix, all, .. }: &Delete) -> Result<Option<&[u8]>,
         _ if *all => Ok(Some(b"")),
         // An unset variable in a script gives an empty prefix, which must not wipe the whole store.
         Some(b"") => {
-            let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
-            Err(CommandError::new(Exit::Usage, why))
+            let message = "an empty prefix matches every key; to delete all keys: ios delete --all";
+            Err(CommandError::new(Exit::Usage, message))
         }
         prefix => Ok(prefix),
     }
@@ -79,6 +79,8 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
     Ok(Exit::Ok)
 }
 
+/// Deletes all keys with `prefix` in batches, and calls `on_batch` with the number of keys and the revision of each.
+/// Returns the last revision.
 fn delete(
     writer: &mut Writer<'_>,
     prefix: &[u8],
@@ -87,24 +89,26 @@ fn delete(
     let mut end = Vec::new();
     let first =
         Operation::Delete { keys: Keys::with_prefix(prefix, b"", &mut end), limit: DELETE_BATCH_KEYS, previous: false };
-    let answer = writer.store().send(encode_list(&[first]))?;
-    // Only the reply to a full batch is too long to be kept for a retry.
-    let (count, more) = if answer.has_lost_results() {
+    let response = writer.store().send(encode_list(&[first]))?;
+    // The session keeps a reply for retries only if it is short. Only the reply to a full batch is too long for that,
+    // so lost results imply a full batch.
+    let (count, more) = if response.has_lost_results() {
         (DELETE_BATCH_KEYS.into(), true)
     } else {
-        let [OperationReply::Deleted(found)] = &answer.outcomes()?[..] else {
+        let [OperationReply::Deleted(deleted)] = &response.outcomes()?[..] else {
             return Err(StoreError::UnexpectedReply.into());
         };
-        (found.count, found.more)
+        (deleted.count, deleted.more)
     };
-    on_batch(count, answer.revision);
+    on_batch(count, response.revision);
     if !more {
-        return Ok(answer.revision);
+        return Ok(response.revision);
     }
-    writer.on_written(answer.revision)?;
+    writer.on_written(response.revision)?;
     Ok(writer.store().range(prefix).delete_in_batches(DELETE_BATCH_KEYS, on_batch)?)
 }
 
+/// The `ios undo` command line that restores the deleted keys, or `None` if nothing was deleted.
 fn undo_command(prefix: &[u8], revisions: &[Revision]) -> Option<String> {
     let first = revisions.first()?;
     let last = revisions.last()?;

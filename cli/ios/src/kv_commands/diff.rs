@@ -44,7 +44,7 @@ pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, Com
     let mut count = 0;
     for past @ PastChange { change, author, .. } in merged.values() {
         let [old, new] = [&change.previous, &change.value].map(|value| value.as_ref().map(AsRef::as_ref));
-        let verb = match (old, new) {
+        let action = match (old, new) {
             _ if old == new => continue,
             (None, _) => "created",
             (_, None) => "deleted",
@@ -56,7 +56,7 @@ pub fn run(store: &Store, global: &Global, arguments: &Diff) -> Result<Exit, Com
         } else {
             let key = cell(&change.key);
             let time = time_text(past);
-            line(format_args!("{verb} {key}  revision {}  {time}  {author}", change.revision))?;
+            line(format_args!("{action} {key}  revision {}  {time}  {author}", change.revision))?;
             data(changed_lines(old, new).as_bytes())?;
         }
     }

@@ -84,7 +84,7 @@ pub fn export_of(cluster: ClusterId, store: &Store, prefix: &[u8], at: Option<Re
     Ok(Exit::Ok)
 }
 
-/// The export line for a key, or `None` if the key's lease has ended in the meantime.
+/// The export line for a key, or `None` if the key's lease has expired or was revoked in the meantime.
 fn export_line(
     store: &Store,
     pair: Pair<'_>,
@@ -101,7 +101,7 @@ fn export_line(
     Ok(ttl.map(|ttl| export::line(pair, Some(ttl))))
 }
 
-/// The time to live of a lease, or `None` if it has ended.
+/// The time to live of a lease, or `None` if the lease no longer exists.
 pub(super) fn ttl_of(store: &Store, lease: LeaseId) -> Result<Option<Nanos>, CommandError> {
     match store.execute(Operation::ShowLease { lease, keys: false }).map(|executed| executed.result) {
         Ok(OperationResult::Lease(info)) => Ok(Some(info.ttl.into())),
@@ -181,20 +181,21 @@ impl<'f> Reader<'f> {
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line_number: 0, header, keys: 0, last_key: None };
         if is_backup {
-            let why = "is a backup, which bootstraps a new cluster: see `ios restore --help`";
-            return Err(CommandError::new(Exit::NotDone, format!("{} {why}", reader.name)));
+            let reason = "is a backup, which bootstraps a new cluster: see `ios restore --help`";
+            return Err(CommandError::new(Exit::NotDone, format!("{} {reason}", reader.name)));
         }
         let text = reader.require_line()?;
         let fields = reader.fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
-            let why = format!("the first line of an export must have \"format\":\"{FORMAT}\"");
-            return Err(reader.error_at_line(&why));
+            let reason = format!("the first line of an export must have \"format\":\"{FORMAT}\"");
+            return Err(reader.error_at_line(&reason));
         }
         let prefix =
-            decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
+            decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|reason| reader.error_at_line(&reason))?;
         if !prefix.starts_with(scope) {
-            let why = format!("the export has the prefix \"{}\", which reaches beyond --prefix", prefix.escape_ascii());
-            return Err(reader.error_at_line(&why));
+            let reason =
+                format!("the export has the prefix \"{}\", which reaches beyond --prefix", prefix.escape_ascii());
+            return Err(reader.error_at_line(&reason));
         }
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
         encode(&[Operation::RaiseRevision { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
@@ -219,7 +220,7 @@ impl<'f> Reader<'f> {
                 Err(self.error_at_line("the file continues after the end of the export"))
             };
         }
-        let entry = self.entry(fields).map_err(|why| self.error_at_line(&why))?;
+        let entry = self.entry(fields).map_err(|reason| self.error_at_line(&reason))?;
         self.keys += 1;
         self.last_key = Some(entry.key.clone());
         Ok(Some(entry))
@@ -282,8 +283,8 @@ impl<'f> Reader<'f> {
         Ok(Some(text))
     }
 
-    fn error_at_line(&self, why: &str) -> CommandError {
-        CommandError::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line_number))
+    fn error_at_line(&self, reason: &str) -> CommandError {
+        CommandError::new(Exit::NotDone, format!("{}:{}: {reason}", self.name, self.line_number))
     }
 }
 
@@ -306,14 +307,15 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 
 // ---- Import.
 
-/// The prefix of the keys that an import may change. The author of a file must not choose what another user deletes.
+/// The prefix of the keys that an import may change. `--replace` requires `--prefix` or `--all`, because otherwise the
+/// author of the file would choose which keys the importing user deletes.
 pub fn scope(prefix: Option<&OsStr>, replace: bool, all: bool) -> Result<&[u8], CommandError> {
-    let why = match prefix {
+    let message = match prefix {
         Some(prefix) if prefix.is_empty() => "an empty prefix matches every key; leave it out",
         None if replace && !all => "say which keys --replace may delete: add --prefix PREFIX, or --all",
         _ => return Ok(prefix.unwrap_or_default().as_encoded_bytes()),
     };
-    Err(CommandError::new(Exit::Usage, why))
+    Err(CommandError::new(Exit::Usage, message))
 }
 
 /// Raises the store's revision to that of an export, so that no revision of the export is reused. All users share the
@@ -364,7 +366,8 @@ pub fn import(
 
     let mut reader = Reader::open(&file, path, scope)?;
     let revision = raise_revision(store, reader.header.revision, scope).map_err(nothing_written)?;
-    // In another cluster, the same id means another lease. A cluster without any write may have no id yet.
+    // Lease ids of another cluster mean nothing here, so they are not looked up. The revision is tested first, because
+    // a cluster without any write may have no id yet.
     if !file_leases.is_empty() && (revision.0 <= 1 || reader.header.cluster != Some(cluster_id(global)?.to_string())) {
         file_leases.clear();
     }
@@ -376,8 +379,8 @@ pub fn import(
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        let advice = "nothing is lost if you import the file again";
-        let message = format!("{written} of {total} keys were written before an error: {error}; {advice}");
+        let hint = "nothing is lost if you import the file again";
+        let message = format!("{written} of {total} keys were written before an error: {error}; {hint}");
         CommandError { exit, message, ..error }
     })?;
     let Import { written, deleted, leased, revision, .. } = import;
@@ -405,9 +408,10 @@ pub fn import(
     Ok(Exit::Ok)
 }
 
+/// Returns those of `leases` that still exist.
 fn live_leases(store: &Store, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CommandError> {
     let live = |lease| match ttl_of(store, lease) {
-        // The lease belongs to another user.
+        // Access is denied, so the lease exists and belongs to another user.
         Err(error) if error.is_denial() => Some(Ok(lease)),
         ttl => ttl.map(|ttl| ttl.and(Some(lease))).transpose(),
     };
@@ -423,7 +427,7 @@ struct Import<'c> {
     writer: operations::Writer<'c>,
     written: u64,
     deleted: u64,
-    /// The number of keys that were left alone.
+    /// The number of keys that were left alone because they belong to a live lease.
     leased: u64,
     /// Whether the results of a request were lost, so that `written` may be too low.
     has_lost_results: bool,
@@ -498,18 +502,19 @@ impl Import<'_> {
 
     /// Sends transactions as one request. Returns how many have succeeded.
     fn send(&mut self, batch: &[u8]) -> Result<u64, CommandError> {
-        let mut answer = self.writer.store().send(batch.to_vec())?;
-        // The batch is idempotent, so it can be repeated to get results.
-        while answer.has_lost_results() {
+        let mut response = self.writer.store().send(batch.to_vec())?;
+        // The batch is idempotent, so it can be sent again if its results were lost.
+        while response.has_lost_results() {
             self.has_lost_results = true;
-            self.writer.on_written(answer.revision)?;
-            answer = self.writer.store().send(batch.to_vec())?;
+            self.writer.on_written(response.revision)?;
+            response = self.writer.store().send(batch.to_vec())?;
         }
-        self.revision = answer.revision;
-        let outcomes = answer.outcomes()?.into_iter();
-        let executed = outcomes.filter(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).count();
+        self.revision = response.revision;
+        let outcomes = response.outcomes()?.into_iter();
+        let executed =
+            outcomes.filter(|outcome| matches!(outcome, OperationReply::Branch { succeeded: true, .. })).count();
         if executed > 0 {
-            self.writer.on_written(answer.revision)?;
+            self.writer.on_written(response.revision)?;
         }
         Ok(executed as u64)
     }

@@ -38,7 +38,7 @@ pub struct Runner {
     next_run_at: Option<Time>,
     backoff: Nanos,
     running: Option<GuardedCommand>,
-    /// The stop signal that was received, if any. Once the current run has ended, that signal terminates `ios`.
+    /// The stop signal that was received, if any. Once the current run has finished, that signal terminates `ios`.
     stop_signal: Option<i32>,
 }
 
@@ -129,10 +129,10 @@ impl Runner {
         Ok(())
     }
 
-    fn schedule_retry(&mut self, why: &str) {
+    fn schedule_retry(&mut self, reason: &str) {
         match self.next_run_at {
-            Some(_) => notice(format_args!("{why}; it runs again now, because a newer change has arrived")),
-            None => notice(format_args!("{why}; it runs again in {}", self.backoff)),
+            Some(_) => notice(format_args!("{reason}; it runs again now, because a newer change has arrived")),
+            None => notice(format_args!("{reason}; it runs again in {}", self.backoff)),
         }
         self.next_run_at.get_or_insert(self.clock.now() + self.backoff);
         self.backoff = self.backoff.times(2).min(BACKOFF_MAX);

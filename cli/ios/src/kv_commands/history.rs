@@ -2,7 +2,7 @@
 
 use super::{
     arguments::History,
-    operations::{OperationId, widen},
+    operations::{OperationId, widen_key_bounds},
     watch,
 };
 use crate::{
@@ -20,21 +20,25 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// The help text of `--limit` quotes this number.
+/// The number of entries without `--limit` or `--from`. The help text of `--limit` quotes this number.
 const DEFAULT_LIMIT: u32 = 100;
 /// The table shows at most this many bytes of a value.
 const SHOWN_BYTES: u32 = 60;
-/// An operation with more changes gets a single row.
+/// An operation with more changes than this is summarized in a single row.
 const LISTED_CHANGES_MAX: usize = 5;
-/// At most this many entries wait for the beginning of an operation. Beyond that, the operation gets a second row.
+/// At most this many entries are held back while older changes of an operation may still arrive. Beyond that, the
+/// operation is printed early, and its remaining changes get a second row.
 const WAITING_ENTRIES_MAX: usize = 100_000;
 
 /// The changes of one operation, or a single change if the format does not group them.
 struct Entry {
     id: OperationId,
-    /// Up to one more than [`LISTED_CHANGES_MAX`].
+    /// The newest changes. At most [`LISTED_CHANGES_MAX`] + 1 are kept, which is enough to tell that there are too many
+    /// to list.
     newest: Vec<PastChange>,
+    /// The number of changes of each kind, such as "create".
     counts: BTreeMap<&'static str, u64>,
+    /// The lowest and the highest changed key.
     keys: [Vec<u8>; 2],
 }
 
@@ -56,6 +60,7 @@ impl Entry {
     }
 }
 
+/// Groups changes into entries and prints them, newest first.
 pub(super) struct Printer<'a> {
     arguments: &'a History,
     format: Format,
@@ -63,9 +68,10 @@ pub(super) struct Printer<'a> {
     /// The entries that are not printed yet, because the first of them may still grow.
     waiting: VecDeque<Entry>,
     /// How many more entries `--limit` allows.
-    room: u32,
-    /// Whether a change was left out for lack of room.
+    remaining_entries: u32,
+    /// Whether a change was left out because of `--limit`.
     is_limited: bool,
+    /// Whether a printed row summarizes several changes.
     has_summary: bool,
     /// True until the first change is printed.
     pub is_empty: bool,
@@ -78,7 +84,11 @@ impl<'a> Printer<'a> {
             format: global.output.unwrap_or(Format::Table),
             widths: [0; 6],
             waiting: VecDeque::new(),
-            room: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
+            remaining_entries: arguments.limit.unwrap_or(if arguments.from.is_some() {
+                u32::MAX
+            } else {
+                DEFAULT_LIMIT
+            }),
             is_limited: false,
             has_summary: false,
             is_empty: true,
@@ -103,42 +113,43 @@ impl<'a> Printer<'a> {
         })
     }
 
-    /// Whether older changes would add nothing.
+    /// Whether the limit is reached and all entries are printed, so that older changes would add nothing.
     pub fn is_full(&self) -> bool {
-        self.room == 0 && self.waiting.is_empty()
+        self.remaining_entries == 0 && self.waiting.is_empty()
     }
 
     /// Takes the next older changes, and prints the entries that are complete.
     pub fn add(&mut self, changes: &[PastChange]) -> Result<(), CommandError> {
-        let groups = self.format == Format::Table;
+        let is_grouped = self.format == Format::Table;
         // The positions of the entries that may still grow.
-        let mut open = Vec::from_iter(0..self.waiting.len());
+        let mut open_entries = Vec::from_iter(0..self.waiting.len());
         for past in changes {
             let id = OperationId::of(past);
             let key = &past.change.key;
             if self.arguments.author.as_ref().is_some_and(|name| !is_named(&id.author, name)) {
                 continue;
             }
-            open.retain(|at| groups && self.waiting[*at].id.first <= past.change.revision);
-            match open.iter().find(|at| self.waiting[**at].id.is(&id)) {
-                Some(at) => {
-                    let entry = &mut self.waiting[*at];
+            open_entries.retain(|position| is_grouped && self.waiting[*position].id.first <= past.change.revision);
+            match open_entries.iter().find(|position| self.waiting[**position].id.is_same_operation(&id)) {
+                Some(position) => {
+                    let entry = &mut self.waiting[*position];
                     entry.newest.extend((entry.newest.len() <= LISTED_CHANGES_MAX).then(|| past.clone()));
-                    *entry.counts.entry(verb(past)).or_default() += 1;
-                    widen(&mut entry.keys, key);
+                    *entry.counts.entry(change_kind(past)).or_default() += 1;
+                    widen_key_bounds(&mut entry.keys, key);
                 }
-                None if self.room == 0 => self.is_limited = true,
+                None if self.remaining_entries == 0 => self.is_limited = true,
                 None => {
                     let newest = vec![past.clone()];
-                    let counts = [(verb(past), 1)].into();
-                    open.push(self.waiting.len());
+                    let counts = [(change_kind(past), 1)].into();
+                    open_entries.push(self.waiting.len());
                     self.waiting.push_back(Entry { id, newest, counts, keys: [key.clone(), key.clone()] });
-                    self.room -= 1;
+                    self.remaining_entries -= 1;
                 }
             }
         }
         let Some(oldest) = changes.last() else { return Ok(()) };
-        let complete = self.waiting.iter().take_while(|it| !groups || it.id.first > oldest.change.revision).count();
+        let complete =
+            self.waiting.iter().take_while(|entry| !is_grouped || entry.id.first > oldest.change.revision).count();
         self.print(complete.max(self.waiting.len().saturating_sub(WAITING_ENTRIES_MAX)))
     }
 
@@ -161,7 +172,7 @@ impl<'a> Printer<'a> {
         let is_first = count > 0 && std::mem::take(&mut self.is_empty);
         if format == Format::Json {
             return data(
-                entries.iter().map(|it| to_json(&it.newest[0]).to_string() + "\n").collect::<String>().as_bytes(),
+                entries.iter().map(|entry| to_json(&entry.newest[0]).to_string() + "\n").collect::<String>().as_bytes(),
             );
         }
         self.has_summary |= entries.iter().any(|entry| entry.newest.len() > LISTED_CHANGES_MAX);
@@ -172,7 +183,8 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// Whether `name` is the author's user or address. Without a user, whole words of the program count too.
+/// Whether `name` is the author's user or address. If the author has no user, `name` may also match whole words of the
+/// program name, such as the login or the host.
 fn is_named(author: &Author, name: &str) -> bool {
     let words = |text: &str| format!(" {} ", text.replace(['@', '/', '[', ']', '(', ')'], " "));
     let Author::Client { user, address, program } = author else {
@@ -229,7 +241,7 @@ pub(super) fn time_text(change: &PastChange) -> String {
     change.unix_time().map_or_else(|| "-".to_owned(), point_in_time::local_text)
 }
 
-fn verb(past: &PastChange) -> &'static str {
+fn change_kind(past: &PastChange) -> &'static str {
     past.change.value.as_ref().map_or("delete", |value| if value.version == 1 { "create" } else { "update" })
 }
 
@@ -246,7 +258,7 @@ fn row(past: &PastChange, author: &Author, format: Format) -> Vec<String> {
     if bytes.len() < *value_len as usize {
         value += &format!("... ({value_len} bytes)");
     }
-    vec![revision.to_string(), time_text(past), author, verb(past).to_owned(), cell(key), value]
+    vec![revision.to_string(), time_text(past), author, change_kind(past).to_owned(), cell(key), value]
 }
 
 /// The JSON object that `ios watch` prints for a change, plus the time and the author of the change.

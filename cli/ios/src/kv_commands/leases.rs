@@ -1,4 +1,4 @@
-//! `ios lease`: creates, refreshes, ends and shows leases.
+//! `ios lease`: grants, refreshes, revokes and shows leases.
 
 use super::{arguments::LeaseCommand, transactions::bytes_object};
 use crate::{
@@ -74,8 +74,8 @@ fn print(global: &Global, subcommand: &str, lease: LeaseId, executed: &Executed)
 
 /// Refreshes a lease, then prints and returns its time to live.
 fn refresh(store: &Store, global: &Global, lease: LeaseId) -> Result<Nanos, CommandError> {
-    let ended = StoreError::Refused(ExecutionError::LeaseNotFound(lease));
-    let ttl = Nanos::from(store.refresh_all(&[lease])?[0].ok_or(ended)?);
+    let not_found = StoreError::Refused(ExecutionError::LeaseNotFound(lease));
+    let ttl = Nanos::from(store.refresh_all(&[lease])?[0].ok_or(not_found)?);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(ttl)?,
         Format::Json => {

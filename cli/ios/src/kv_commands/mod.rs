@@ -1,4 +1,4 @@
-//! The commands for keys, leases and revisions. Each calls the client, and prints the answer.
+//! The commands for keys, leases and revisions. Each calls the client, and prints the result.
 
 mod archived;
 pub mod arguments;
@@ -47,13 +47,13 @@ use std::{
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let mut command = command.clone();
-    points_in_time(&mut command).into_iter().flatten().for_each(|moment| moment.announce());
+    points_in_time(&mut command).into_iter().flatten().for_each(|point| point.announce());
     if let Some(exit) = archived::run(global, &command)? {
         return Ok(exit);
     }
     // The value is read first, so that a missing file fails before connecting.
     let value = value_to_put(&command)?;
-    point_in_time::count_ages_by_cluster(global, points_in_time(&mut command))?;
+    point_in_time::resolve_ages_by_cluster_clock(global, points_in_time(&mut command))?;
     with_store(global, |store| dispatch(store, global, &command, &value))
 }
 
@@ -115,7 +115,7 @@ fn get(store: &Store, global: &Global, command: &KvCommand) -> Result<Exit, Comm
     let KvCommand::Get { key, end, prefix, from_key, count_only, selection, .. } = command else {
         unreachable!("the caller passes only `KvCommand::Get`")
     };
-    let usage = |why| Err(CommandError::new(Exit::Usage, why));
+    let usage = |message| Err(CommandError::new(Exit::Usage, message));
     let first_key = key.as_ref().map_or(&b""[..], |key| key.as_bytes());
     let mut prefix_end = Vec::new();
     let keys = match (prefix.of(key.as_ref())?, end) {
@@ -158,7 +158,7 @@ fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8])
 }
 
 /// Implements `--show-revision`. A request that changes nothing returns the revision of an earlier write. That revision
-/// is not printed, because `ios undo` with it would take back the earlier write.
+/// is not printed, because `ios undo` with it would undo the earlier write.
 fn show_revision(global: &Global, revision: Revision, has_changed: bool) {
     if global.show_revision {
         notice(if has_changed { format!("revision {revision}") } else { "no key has changed".to_owned() });
@@ -200,8 +200,8 @@ fn value_to_put(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
         KvCommand::Put { value: Some(value), .. } => {
             // After `--`, a hyphen is an ordinary value.
             if value == "-" && !std::env::args_os().any(|argument| argument == "--") {
-                let why = "`-` is ambiguous: write `--file -` for standard input, or `-- -` for a hyphen";
-                return Err(CommandError::new(Exit::Usage, why));
+                let message = "`-` is ambiguous: write `--file -` for standard input, or `-- -` for a hyphen";
+                return Err(CommandError::new(Exit::Usage, message));
             }
             Ok(value.as_bytes().to_vec())
         }
@@ -217,11 +217,11 @@ fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
         Some("-") => Ok(Box::new(io::stdin())),
         _ => File::open(file).map(|file| Box::new(file) as Box<dyn Read>),
     };
-    let read = input.and_then(|input| input.take(limit as u64 + 1).read_to_end(&mut value));
-    read.map_err(|error| CommandError::system(&format!("read {}", file.display()), error))?;
+    let result = input.and_then(|input| input.take(limit as u64 + 1).read_to_end(&mut value));
+    result.map_err(|error| CommandError::system(&format!("read {}", file.display()), error))?;
     if value.len() > limit {
-        let why = format!("not done: {} is larger than {limit} bytes, the limit of a value", file.display());
-        return Err(CommandError::new(Exit::NotDone, why));
+        let message = format!("not done: {} is larger than {limit} bytes, the limit of a value", file.display());
+        return Err(CommandError::new(Exit::NotDone, message));
     }
     Ok(value)
 }
@@ -255,7 +255,7 @@ fn operation(command: &KvCommand, value: &[u8]) -> iosdb_client::Operation {
             let swap = Transaction::compare_and_set(key.as_bytes(), expected, value.as_bytes());
             return swap.operation().into();
         }
-        KvCommand::Incr { key, by } => Operation::Increment { key: key.as_bytes(), by: *by },
+        KvCommand::Incr { key, by: amount } => Operation::Increment { key: key.as_bytes(), by: *amount },
         KvCommand::Compact { revision } => Operation::Compact { revision: Revision(*revision) },
         _ => unreachable!("the other commands have functions of their own"),
     };
@@ -275,7 +275,7 @@ struct CommandOutput {
     exit: Exit,
 }
 
-/// The answer to a command on a single key, or to a count of keys.
+/// The result of a command on a single key, or of a count of keys.
 enum KeyResult {
     Value(Option<iosdb_client::Value>),
     Exists(Option<Metadata>),
@@ -300,7 +300,7 @@ impl KeyResult {
     }
 }
 
-/// Formats the answer to `command` as text for stdout and a notice for stderr, and chooses the exit code.
+/// Formats the result of `command` as text for stdout and a notice for stderr, and chooses the exit code.
 fn format_response(command: &KvCommand, result: &KeyResult, revision: Revision, form: OutputForm) -> CommandOutput {
     let (exit, notice) = exit_and_notice(command, result);
     let text = match (form, result) {
@@ -349,7 +349,8 @@ fn key_result(command: &KvCommand, result: OperationResult) -> Option<KeyResult>
 fn outcome_error(error: StoreError) -> CommandError {
     let exit = match error {
         StoreError::Refused(_) => Exit::NotDone,
-        // There are no results to print, so even a success ends with a notice.
+        // The results were lost, so there is nothing to print. Even a success is therefore reported with the error's
+        // message.
         StoreError::ReplyLost(ReplySummary::Done { succeeded: true }) => Exit::Ok,
         StoreError::ReplyLost(ReplySummary::Done { succeeded: false }) => Exit::False,
         error => return error.into(),

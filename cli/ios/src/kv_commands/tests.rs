@@ -1,4 +1,4 @@
-//! Tests how each answer is printed, in every format.
+//! Tests how the result of each command is printed, in every format.
 
 use super::*;
 use arguments::{Prefix, Selection};

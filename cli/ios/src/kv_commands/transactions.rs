@@ -17,24 +17,24 @@ pub fn run(store: &Store, global: &Global, input_line: &str) -> Result<Exit, Com
     if access == Access::Write && global.read.is_some() {
         return Err(CommandError::new(Exit::Usage, "--read applies only to transactions that write nothing"));
     }
-    let answer = store.send(request.clone())?;
-    let outcomes = answer.outcomes().map_err(outcome_error)?;
+    let response = store.send(request.clone())?;
+    let outcomes = response.outcomes().map_err(outcome_error)?;
     match outcomes[..] {
         // The reply to a lease revocation does not say whether keys were deleted, so the revision is always shown.
-        [OperationReply::Done] => show_final_revision(global, answer.revision),
-        _ => show_revision(global, answer.revision, outcomes.iter().any(has_changed)),
+        [OperationReply::Done] => show_final_revision(global, response.revision),
+        _ => show_revision(global, response.revision, outcomes.iter().any(has_changed)),
     }
     let exit = if outcomes.iter().all(conditions_held) { Exit::Ok } else { Exit::False };
     if global.output == Some(Format::Json) {
         if iosdb_store::is_truncated(List::new(&request), &outcomes) {
-            let why = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
-            return Err(CommandError::new(Exit::Error, why));
+            let message = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
+            return Err(CommandError::new(Exit::Error, message));
         }
         let results: Vec<Value> = outcomes.iter().map(result).collect();
-        let object = json!({"operation": "transaction", "revision": answer.revision.0, "results": results});
+        let object = json!({"operation": "transaction", "revision": response.revision.0, "results": results});
         return line(object).map(|()| exit);
     }
-    let mut text = text::format_reply(&request, &answer.reply)
+    let mut text = text::format_reply(&request, &response.reply)
         .map_err(|text| CommandError::new(Exit::Error, String::from_utf8_lossy(&text)))?;
     text.push(b'\n');
     if matches!(global.output, Some(Format::Table | Format::Wide)) {

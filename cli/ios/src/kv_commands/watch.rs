@@ -19,7 +19,7 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 /// How often an idle watch checks that its cluster has not been replaced.
 const CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
-/// Runs the watch until an error or a signal ends it.
+/// Runs the watch until it fails or a signal stops the process.
 pub fn run(store: &Store, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
     let mut range_end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
@@ -88,7 +88,7 @@ fn start_watch(range: Range, from: Revision) -> Result<Watch, StoreError> {
     range.watch_from(from).inspect(|_| notice(format_args!("watching from revision {from}")))
 }
 
-/// Waits for changes. Returns none if the timeout expires or another thread wakes this one.
+/// Waits for changes. Returns an empty list if the timeout expires or another thread wakes this one.
 fn next_changes(
     store: &Store,
     watch: &mut Watch,
@@ -108,7 +108,8 @@ fn rejection_error(from: Revision, rejection: &Rejection) -> CommandError {
 
 /// The current revision. A watch that starts right after this revision misses no later change.
 fn latest_revision(store: &Store, keys: Keys<'_>) -> Result<Revision, CommandError> {
-    // The branch is authorized but not taken, so a denial names all the keys at no cost.
+    // The count is in a branch that is never taken, so it costs nothing. It is still authorized, so a user who may not
+    // read all of `keys` gets a denial that names them.
     let check = Transaction::default().otherwise(Operation::count(keys));
     Ok(store.send(encode_list(&[check.operation()]))?.revision)
 }

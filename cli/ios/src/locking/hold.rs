@@ -1,5 +1,5 @@
-//! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit.
-//! *Claim* is the common term for all three.
+//! Waits for a lock, an election or a semaphore, and runs a command while holding the lock, leadership or permit. In
+//! this module, *lock* stands for all three.
 
 use super::{CLUSTER_CHECK_INTERVAL, LockEvent, arguments::RunOptions, once::Period, printable};
 use crate::{
@@ -37,15 +37,15 @@ struct Holder<'a> {
     events: Receiver<LockEvent>,
     clock: Clock,
     started_at: Time,
-    /// The details from the latest report that the claim is held.
+    /// The details from the latest report that the lock is held.
     holding: Option<Holding>,
-    /// The key directly ahead of this claim's key in the queue.
+    /// The key directly ahead of this client's key in the queue.
     predecessor: Option<Vec<u8>>,
     /// The last error that was printed.
     last_error: Option<String>,
 }
 
-/// Runs the command while holding the claim, and returns the exit code. The caller releases the claim by closing the
+/// Runs the command while holding the lock, and returns the exit code. The caller releases the lock by closing the
 /// client.
 pub fn run(
     global: &Global,
@@ -77,7 +77,7 @@ pub fn run(
         last_error,
     };
     holder.enqueue()?;
-    // The `--once-per` period, paired with the claim's lease. A different lease means that the claim was lost and
+    // The `--once-per` period, paired with the lock's lease. A different lease means that the lock was lost and
     // acquired again, so the period must begin again.
     let mut period = None;
     let holding = loop {
@@ -86,7 +86,7 @@ pub fn run(
             Err(signal) => return Ok(128 + signal),
         };
         match once_per.filter(|_| period.as_ref().is_none_or(|(_, lease)| *lease != holding.lease)) {
-            // `Period::begin` waits for the cluster, so the loop checks afterwards that the claim is still held.
+            // `Period::begin` waits for the cluster, so the loop checks afterwards that the lock is still held.
             Some(length) => period = Some((Period::begin(store, &holder.target.name, length)?, holding.lease)),
             None => break holding,
         }
@@ -124,13 +124,15 @@ impl Holder<'_> {
         Ok(self.store.run_recipe(|seed| LockRequest::new(options, seed), on_report)?)
     }
 
+    /// When the command must be stopped unless the lease is refreshed: SIGTERM a third of the TTL before the lease
+    /// expires, and SIGKILL just before it expires.
     fn deadline(&self, holding: &Holding) -> Deadline {
         let ttl = self.arguments.ttl.0;
         let kill_at = holding.until - Nanos(ttl / 20).min(KILL_MARGIN_MAX);
         Deadline { terminate_at: holding.until - Nanos(ttl / 3), kill_at }
     }
 
-    /// Waits until the claim is held and its lease has enough time left to start the command. If a stop signal arrives
+    /// Waits until the lock is held and its lease has enough time left to start the command. If a stop signal arrives
     /// first, returns `Ok(Err(signal))`.
     fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
         let wait = if self.arguments.r#try { Nanos::ZERO } else { self.arguments.wait.unwrap_or(Nanos::FOREVER) };
@@ -139,11 +141,11 @@ impl Holder<'_> {
             let now = self.clock.now();
             let usable_holding = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
             let wait_deadline = match (&usable_holding, &self.predecessor) {
-                // The claim is held, but events that have already arrived are handled first.
+                // The lock is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started_at + wait,
                 // It is not yet known whether another client holds the lock. The cluster gets the full request timeout
-                // to answer, even if `--wait` is shorter.
+                // to respond, even if `--wait` is shorter.
                 (None, None) => self.started_at + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, wait_deadline.min(check_at))) {
@@ -177,9 +179,9 @@ impl Holder<'_> {
                 self.holding = Some(holding);
                 self.predecessor = None;
             }
-            Report::Retrying { why } => self.report_retry(why),
-            Report::Ended(End::Failed(why)) => {
-                return Err(CommandError::new(Exit::NotDone, format!("not obtained: {why}")));
+            Report::Retrying { why: reason } => self.report_retry(reason),
+            Report::Ended(End::Failed(reason)) => {
+                return Err(CommandError::new(Exit::NotDone, format!("not obtained: {reason}")));
             }
             Report::Ended(_) => {
                 notice("the lock was lost before the command could start; waiting for it again");
@@ -190,10 +192,10 @@ impl Holder<'_> {
         Ok(())
     }
 
-    fn report_retry(&mut self, why: String) {
-        if self.last_error.as_ref() != Some(&why) {
-            notice(format_args!("trying again: {why}"));
-            self.last_error = Some(why);
+    fn report_retry(&mut self, reason: String) {
+        if self.last_error.as_ref() != Some(&reason) {
+            notice(format_args!("trying again: {reason}"));
+            self.last_error = Some(reason);
         }
     }
 
@@ -201,8 +203,8 @@ impl Holder<'_> {
     /// predecessor's key is read again.
     fn not_obtained_error(&self) -> CommandError {
         let Some(predecessor) = &self.predecessor else {
-            let why = self.last_error.as_deref().unwrap_or("no member answered in time");
-            return CommandError::new(Exit::Unreachable, format!("not obtained: {why}"));
+            let reason = self.last_error.as_deref().unwrap_or("no member answered in time");
+            return CommandError::new(Exit::Unreachable, format!("not obtained: {reason}"));
         };
         match self.store.get(predecessor) {
             Ok(value) => {
@@ -217,7 +219,7 @@ impl Holder<'_> {
         }
     }
 
-    /// Runs the command, and returns when all its processes have ended.
+    /// Runs the command, and returns when all its processes have exited.
     fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<CommandExit, CommandError> {
         let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
         let token = OsString::from(fence.token.to_string());
@@ -232,12 +234,12 @@ impl Holder<'_> {
                 LockEvent::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
                     command.extend(self.deadline(&holding))
                 }
-                LockEvent::Report(Report::Retrying { why }) => self.report_retry(why),
+                LockEvent::Report(Report::Retrying { why: reason }) => self.report_retry(reason),
                 LockEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;
                     match end {
-                        End::Failed(why) => notice(format_args!("the lock is lost: {why}")),
+                        End::Failed(reason) => notice(format_args!("the lock is lost: {reason}")),
                         _ => notice("the lock is lost"),
                     }
                 }
@@ -254,8 +256,8 @@ impl Holder<'_> {
                 LockEvent::Command(CommandEvent::Ended(command_exit)) => return Ok(command_exit),
             }
             if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
-                let why = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");
-                return Err(CommandError::new(Exit::StillRunning, why));
+                let message = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");
+                return Err(CommandError::new(Exit::StillRunning, message));
             }
         }
     }

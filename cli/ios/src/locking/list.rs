@@ -2,7 +2,7 @@
 
 use super::printable;
 use crate::{
-    connection::{point_in_time::clock_error, with_store},
+    connection::{point_in_time::cluster_clock_offset_ms, with_store},
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{columns, data, line},
@@ -22,20 +22,23 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let mut listing = LockListing::new(prefix);
     with_store(global, |store| {
         while let Some(request) = listing.request() {
-            let answer = store.send(request).map_err(CommandError::from).map_err(|mut error| {
+            let response = store.send(request).map_err(CommandError::from).map_err(|mut error| {
                 if prefix.is_empty() && error.is_denial() {
                     error.message += "; if you may read only some keys, add --prefix PREFIX";
                 }
                 error
             })?;
-            listing.on_reply(&answer.reply)?;
+            listing.on_reply(&response.reply)?;
         }
         Ok(())
     })?;
-    let now = UnixTime::from_nanos(unix_ns()).shifted(clock_error(global)?);
+    let now = UnixTime::from_nanos(unix_ns()).shifted(cluster_clock_offset_ms(global)?);
     let rows = || listing.queues(b"").flat_map(|queue| rows(&queue, now)).collect::<Vec<_>>();
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(json!({ "locks": listing.queues(b"").map(|it| to_json(&it, now)).collect::<Vec<_>>() }))?,
+        Format::Json => {
+            let locks: Vec<Value> = listing.queues(b"").map(|queue| to_json(&queue, now)).collect();
+            line(json!({ "locks": locks }))?
+        }
         Format::Simple => rows().iter().try_for_each(|row| line(row.join(", ")))?,
         Format::Table | Format::Wide => data(columns(&HEADING, &rows()).as_bytes())?,
     }
@@ -59,19 +62,19 @@ fn format_age(age: Nanos) -> String {
 fn rows(queue: &Queue<'_>, now: UnixTime) -> Vec<Vec<String>> {
     let cell = |text: Option<String>| text.map_or("-".to_owned(), |text| printable(text.as_bytes()));
     let kind = if queue.permits == 1 { queue.kind.to_owned() } else { format!("{}({})", queue.kind, queue.permits) };
-    let row = |(position, it): (usize, Participant<'_>)| {
+    let row = |(position, participant): (usize, Participant<'_>)| {
         vec![
             printable(queue.name),
             kind.clone(),
             if position < queue.holder_count { "holds" } else { "waits" }.to_owned(),
-            cell(age(&it, now).map(format_age)),
-            cell(it.host.or(it.owner.address().map(|address| address.to_string()))),
-            cell(it.process.map(|process| process.to_string())),
-            cell(it.program),
-            cell(it.owner.user().map(str::to_owned)),
-            it.token.to_string(),
-            it.lease.to_string(),
-            printable(it.value),
+            cell(age(&participant, now).map(format_age)),
+            cell(participant.host.or(participant.owner.address().map(|address| address.to_string()))),
+            cell(participant.process.map(|process| process.to_string())),
+            cell(participant.program),
+            cell(participant.owner.user().map(str::to_owned)),
+            participant.token.to_string(),
+            participant.lease.to_string(),
+            printable(participant.value),
         ]
     };
     queue.participants().enumerate().map(row).collect()
@@ -82,16 +85,22 @@ fn to_json(queue: &Queue<'_>, now: UnixTime) -> Value {
         insert_bytes(value.as_object_mut().expect("the value is a JSON object"), name, bytes);
         value
     };
-    let participant = |it: Participant<'_>| {
-        let age = age(&it, now);
+    let participant_json = |participant: Participant<'_>| {
+        let age = age(&participant, now);
         let object = json!({
-            "host": it.host, "process": it.process, "program": it.program, "user": it.owner.user(),
-            "address": it.owner.address(), "token": it.token.0, "lease": it.lease.to_string(),
-            "since": age.map(|_| it.since.to_string()), "age_ns": age.map(|age| age.0),
+            "host": participant.host,
+            "process": participant.process,
+            "program": participant.program,
+            "user": participant.owner.user(),
+            "address": participant.owner.address(),
+            "token": participant.token.0,
+            "lease": participant.lease.to_string(),
+            "since": age.map(|_| participant.since.to_string()),
+            "age_ns": age.map(|age| age.0),
         });
-        with_bytes(with_bytes(object, "key", it.key), "value", it.value)
+        with_bytes(with_bytes(object, "key", participant.key), "value", participant.value)
     };
-    let participants: Vec<Value> = queue.participants().map(participant).collect();
+    let participants: Vec<Value> = queue.participants().map(participant_json).collect();
     let (holders, waiters) = participants.split_at(queue.holder_count);
     let object = json!({"kind": queue.kind, "permits": queue.permits, "holders": holders, "waiters": waiters});
     with_bytes(object, "name", queue.name)

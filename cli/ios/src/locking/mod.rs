@@ -1,5 +1,5 @@
 //! `ios lock`, `ios elect`, `ios semaphore` and `ios register` run a command while holding a lock, leadership, permit
-//! or registration. These four are called *claims*. `ios leader` shows who leads an election.
+//! or registration. `ios leader` shows who leads an election.
 
 pub mod arguments;
 mod election;
@@ -31,7 +31,7 @@ use std::{
 
 /// A message shows at most this many characters of a value.
 const SHOWN_CHARS_MAX: usize = 300;
-/// The interval at which [`check_cluster`] is called while `ios` waits for a claim or for a new leader.
+/// The interval at which [`check_cluster`] is called while `ios` waits for a lock or for a new leader.
 const CLUSTER_CHECK_INTERVAL: Nanos = Nanos::millis(500);
 
 pub fn run(global: &Global, command: &LockingCommand) -> Result<Exit, CommandError> {
@@ -65,7 +65,7 @@ fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Nano
     })
 }
 
-/// Runs `body`, closes the client to release its claims, and exits with the code that `body` has returned.
+/// Runs `body`, closes the client to release its locks, and exits with the code that `body` has returned.
 fn with_store(
     global: &Global,
     close_timeout: Nanos,
@@ -143,9 +143,9 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
         };
         let exit = match report {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
-            Some(Report::Ended(End::Failed(why))) => return Err(CommandError::new(Exit::NotDone, why)),
-            Some(Report::Retrying { why }) => {
-                last_error = why;
+            Some(Report::Ended(End::Failed(reason))) => return Err(CommandError::new(Exit::NotDone, reason)),
+            Some(Report::Retrying { why: reason }) => {
+                last_error = reason;
                 continue;
             }
             Some(_) => continue,

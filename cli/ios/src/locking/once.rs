@@ -33,12 +33,12 @@ impl Period {
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
-            let why = format!(
+            let message = format!(
                 "not run: the command has already succeeded in this period: {}\nto allow another run: ios delete {}",
                 super::printable(&record.bytes),
                 quoted(&String::from_utf8_lossy(&key))
             );
-            return Err(CommandError::new(Exit::False, why));
+            return Err(CommandError::new(Exit::False, message));
         }
         Ok(Self { key, lease: grant(store, ttl(length))? })
     }
@@ -52,8 +52,9 @@ impl Period {
                 Ok(())
             }
             Err(error) => {
-                let why = format!("the command has succeeded, but that is not recorded, so it may run again: {error}");
-                Err(CommandError::new(Exit::Unknown, why))
+                let message =
+                    format!("the command has succeeded, but that is not recorded, so it may run again: {error}");
+                Err(CommandError::new(Exit::Unknown, message))
             }
         }
     }
@@ -71,7 +72,7 @@ fn age(store: &Store, lease: LeaseId) -> Result<Option<Nanos>, CommandError> {
 }
 
 /// The TTL of a period's lease, slightly shorter than the period. With the full length, a daily job would be skipped
-/// whenever it started a moment earlier than on the day before.
+/// whenever it started slightly earlier than on the day before.
 fn ttl(period: Nanos) -> Nanos {
     Nanos(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
 }

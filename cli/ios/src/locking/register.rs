@@ -80,8 +80,8 @@ fn supervise(
             LockEvent::Signal(signal) => command.signal(signal),
             LockEvent::Command(CommandEvent::Notice(text)) => notice(text),
             LockEvent::Command(CommandEvent::Survivors(survivors)) => {
-                let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
-                return Err(CommandError::new(Exit::StillRunning, why));
+                let message = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
+                return Err(CommandError::new(Exit::StillRunning, message));
             }
             LockEvent::Command(CommandEvent::Ended(command_exit)) => {
                 return replaced_error.map_or(Ok(command_exit.code), Err);
@@ -102,14 +102,14 @@ impl Registration<'_> {
     fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
         let mut clock = Clock::default();
         let interval = Nanos(self.ttl.0 / 3);
-        // An error's exit code serves as its kind: consecutive errors of the same kind are reported only once.
         let mut renew_at = clock.now() + interval;
+        // An error's exit code serves as its kind: consecutive errors of the same kind are reported only once.
         let mut last_error_exit = None;
         while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {
             let started = clock.now();
             renew_at = started + interval;
             match self.renew(store) {
-                // The command has ended meanwhile.
+                // The command has exited meanwhile.
                 _ if stop.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
                     if last_error_exit.take().is_some() || has_written {
@@ -156,11 +156,11 @@ impl Registration<'_> {
             .otherwise(Operation::put_with_lease(self.key, self.value, lease));
         let is_permanent = store.commit(&write)?.succeeded;
         if is_permanent {
-            let why = format!(
+            let message = format!(
                 "not done: {key} exists without a lease. Registering it would overwrite it, and delete it when the \
                  registration ends; register another key"
             );
-            return Err(CommandError::new(Exit::NotDone, why));
+            return Err(CommandError::new(Exit::NotDone, message));
         }
         self.is_written = true;
         Ok(true)

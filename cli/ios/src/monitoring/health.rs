@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
     let (health, lines) = health::check(&global.cluster(), wait)?;
     super::check_access(&health.members)?;
-    super::note_detours(global, &health.members)?;
+    super::report_relayed_members(global, &health.members)?;
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(lines.iter().map(HealthLine::to_json))),
         Format::Table | Format::Wide => {
@@ -35,8 +35,8 @@ pub fn run(global: &Global, wait: Option<Nanos>) -> Result<Exit, CommandError> {
 /// Requests `/readyz` from one member. This serves as a health check in container images that have no `curl`.
 pub fn probe(global: &Global, address: &str) -> Result<Exit, CommandError> {
     let (is_ready, text) = query_readiness(address, global.timeout).map_err(|error| {
-        let why = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
-        CommandError::new(Exit::Unreachable, why)
+        let message = format!("{address} does not answer: {error}. --probe needs the address of `ios serve --metrics`");
+        CommandError::new(Exit::Unreachable, message)
     })?;
     match global.output {
         Some(Format::Json) => line(json!({"ready": is_ready, "answer": text.trim_end()})),

@@ -14,8 +14,9 @@ use crate::{
 };
 use iosdb_admin::members::PolledMember;
 
-/// Names the given endpoints that do not work here although their members do. That is no problem of the cluster.
-fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), CommandError> {
+/// Prints a notice for each given endpoint that is unreachable from this machine, although its member was reached
+/// through another member. That is only a notice, because the cluster itself has no problem.
+fn report_relayed_members(global: &Global, members: &[PolledMember]) -> Result<(), CommandError> {
     for member @ PolledMember { endpoint, through, .. } in members {
         if let Some(through) = through.as_ref().filter(|through| *through != endpoint)
             && endpoints(global)?.contains(endpoint)
@@ -26,12 +27,13 @@ fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), Command
     Ok(())
 }
 
-/// Fails if all members that answer deny this user their reports. That says nothing about their health.
+/// Fails if no member has sent a report and one has denied access. The members may well be healthy in that case, so it
+/// must not be reported as an outage.
 pub fn check_access(members: &[PolledMember]) -> Result<(), CommandError> {
     let denying = members.iter().find(|member| member.error().is_some_and(|error| error.is_denial()));
     match denying.and_then(PolledMember::access_error) {
-        Some(why) if members.iter().all(|member| member.response.is_err()) => {
-            Err(CommandError::new(Exit::NotDone, format!("not done: {why}")))
+        Some(reason) if members.iter().all(|member| member.response.is_err()) => {
+            Err(CommandError::new(Exit::NotDone, format!("not done: {reason}")))
         }
         _ => Ok(()),
     }

@@ -26,7 +26,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let mut members = file.as_ref().map_or(Vec::new(), |file| file.members.clone());
     match membership {
         Ok(membership) => add_unlisted_members(&mut members, membership),
-        // The check of reservations reports the error.
+        // The members of the file can still be checked, and `reservations_check` reports the error.
         Err(_) if file.is_some() => {}
         Err(error) => return Err(error.into()),
     }
@@ -38,37 +38,40 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     }
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global)), (None, reservations)];
-    all.extend(
+    let mut checks: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global)), (None, reservations)];
+    checks.extend(
         check_members(&members, file.as_ref(), &polled, anonymous_tls.as_ref(), global.timeout)
             .into_iter()
             .map(|(id, check)| (Some(id), check)),
     );
     if global.output == Some(Format::Json) {
-        line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
-            let (result, why) = verdict.words();
-            json!({ "node": id.map(|id| id.0), "cis": control, "check": name, "result": result, "why": why })
+        line(Value::from_iter(checks.iter().map(|(id, (control, name, verdict))| {
+            let (result, explanation) = verdict.label_and_explanation();
+            json!({ "node": id.map(|id| id.0), "cis": control, "check": name, "result": result, "why": explanation })
         })))?;
     } else {
         let row = |(id, (control, name, verdict)): &(Option<NodeId>, Check)| {
-            let who = id.map_or("cluster".to_owned(), |id| id.to_string());
-            [&who, *control, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
+            let target = id.map_or("cluster".to_owned(), |id| id.to_string());
+            [&target, *control, *name, verdict.label_and_explanation().0, verdict.label_and_explanation().1]
+                .map(str::to_owned)
+                .to_vec()
         };
-        data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
+        data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(checks.iter().map(row))).as_bytes())?;
         line(
             "CIS controls 2.3 and 2.6 (no automatic certificates) are listed only where they fail. A member's files \
              are checked only if the member runs on this machine",
         )?;
     }
-    Ok(if all.iter().all(|(_, (.., verdict))| verdict.is_pass()) { Exit::Ok } else { Exit::Unhealthy })
+    Ok(if checks.iter().all(|(_, (.., verdict))| verdict.is_pass()) { Exit::Ok } else { Exit::Unhealthy })
 }
 
-/// A configuration file may lack the members that have joined later, and a cluster that was started with the flags of
-/// etcd has no such file. Learners count too, because they hold all data.
+/// Adds the members of `membership` that `members` lacks. A configuration file may lack the members that have joined
+/// later, and a cluster that was started with the flags of etcd has no such file. Learners count too, because they hold
+/// all data.
 fn add_unlisted_members(members: &mut Vec<MemberConfig>, membership: Membership) {
-    for (id, disk) in membership.voters.into_iter().chain(membership.learners) {
+    for (id, entry) in membership.voters.into_iter().chain(membership.learners) {
         if members.iter().all(|member| member.id != id) {
-            let Addresses { peer, client, etcd, .. } = disk.addresses;
+            let Addresses { peer, client, etcd, .. } = entry.addresses;
             let peer = peer.unwrap_or_default();
             let client = client.unwrap_or_default();
             members.push(MemberConfig { id, peer, client, etcd, ..MemberConfig::default() });
@@ -79,15 +82,15 @@ fn add_unlisted_members(members: &mut Vec<MemberConfig>, membership: Membership)
 fn reservations_check(membership: Result<&Membership, &ClusterError>) -> Check {
     let verdict = membership.map(|membership| {
         let ids: Vec<_> = membership.reservations.keys().map(|id| id.0.to_string()).collect();
-        let why = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
-        Verdict::fail_if(!ids.is_empty(), why)
+        let explanation = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
+        Verdict::fail_if(!ids.is_empty(), explanation)
     });
     ("-", "no other host may join", verdict.unwrap_or_else(|error| Verdict::Unknown(error.to_string())))
 }
 
 fn authentication_check(global: &Global) -> Check {
-    let why = "every client may do everything; add root and your other users with `ios user add` (with the \
+    let explanation = "every client may do everything; add root and your other users with `ios user add` (with the \
         package, also those in ios.env and backup.env), then run `ios auth enable`";
-    let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
+    let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, explanation.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let members = query_all(&global.cluster())?;
     super::check_access(&members)?;
-    super::note_detours(global, &members)?;
+    super::report_relayed_members(global, &members)?;
     let diagnostics = diagnose(&members);
     let report = StatusReport { members: &members, diagnostics: &diagnostics };
     match global.output.unwrap_or(Format::Table) {
@@ -65,7 +65,7 @@ struct StatusReport<'a> {
 }
 
 impl StatusReport<'_> {
-    /// The first finding about the member at `position` in `members`.
+    /// The first diagnostic about the member at `position` in `members`.
     fn problem(&self, position: usize) -> Option<&Diagnostic> {
         self.diagnostics.iter().find(|diagnostic| diagnostic.member == Some(position))
     }
@@ -82,18 +82,23 @@ impl StatusReport<'_> {
     fn table(&self, column_count: usize) -> String {
         let mut rows = self.rows();
         let mut heading = HEADING[..column_count].to_vec();
-        let has_zones = self.members.iter().any(|member| self.placement(member).is_some_and(|it| it.zone().is_some()));
+        let has_zones = self
+            .members
+            .iter()
+            .any(|member| self.placement(member).is_some_and(|placement| placement.zone().is_some()));
         heading.extend(has_zones.then_some("ZONE"));
         let has_programs = is_embedded(self.members);
         heading.extend(has_programs.then_some("PROGRAM"));
         for (row, member) in rows.iter_mut().zip(self.members) {
-            let place = self.placement(member).unwrap_or_default();
+            let placement = self.placement(member).unwrap_or_default();
             row.truncate(column_count);
-            row[ROLE_COLUMN] = place.qualify(&row[ROLE_COLUMN]);
-            row.extend(has_zones.then(|| place.zone().unwrap_or("-").to_owned()));
+            row[ROLE_COLUMN] = placement.qualify(&row[ROLE_COLUMN]);
+            row.extend(has_zones.then(|| placement.zone().unwrap_or("-").to_owned()));
             row.extend(has_programs.then(|| match program_versions(member) {
-                Some((own, cluster)) if own != cluster => format!("v{own}, acts as v{cluster}"),
-                Some((own, _)) => format!("v{own}"),
+                Some((own_version, cluster_version)) if own_version != cluster_version => {
+                    format!("v{own_version}, acts as v{cluster_version}")
+                }
+                Some((own_version, _)) => format!("v{own_version}"),
                 None => "?".to_owned(),
             }));
         }
@@ -141,14 +146,20 @@ impl StatusReport<'_> {
     fn lines(&self) -> Vec<String> {
         let name = |heading: &str| heading.to_lowercase().replace(' ', "_");
         let line = |member| {
-            let mut named: Vec<String> = HEADING
+            let mut fields: Vec<String> = HEADING
                 .iter()
                 .zip(self.row(member))
                 .map(|(heading, cell)| format!("{}={cell}", name(heading)))
                 .collect();
-            named.extend(self.placement(member).map(|it| format!("member_role={} zone={}", it.role, it.zone)));
-            named.extend(program_versions(member).map(|it| format!("program={} cluster_program={}", it.0, it.1)));
-            named.join(" ")
+            fields.extend(
+                self.placement(member)
+                    .map(|placement| format!("member_role={} zone={}", placement.role, placement.zone)),
+            );
+            fields.extend(
+                program_versions(member)
+                    .map(|versions| format!("program={} cluster_program={}", versions.0, versions.1)),
+            );
+            fields.join(" ")
         };
         let problems = self.problems().map(|diagnostic| diagnostic.to_line(self.members));
         self.members.iter().map(line).chain(problems).collect()
@@ -161,7 +172,7 @@ impl StatusReport<'_> {
                 Err(error) => json!({ "error": error.to_string() }),
             };
             value["address"] = member.endpoint.clone().into();
-            value["member_role"] = self.placement(member).map(|place| place.role.name()).into();
+            value["member_role"] = self.placement(member).map(|placement| placement.role.name()).into();
             value["zone"] = self.placement(member).as_ref().and_then(Placement::zone).into();
             let problem = self.problem(position);
             value["problem"] = problem.map(|diagnostic| diagnostic.description.as_str()).into();
@@ -202,6 +213,8 @@ impl StatusReport<'_> {
     }
 }
 
+/// For a member that is embedded in another program: the version of that program, and the version that the cluster
+/// uses.
 fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
     member.response.as_ref().ok()?.program
 }
@@ -218,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn embedded_members_show_their_versions_and_get_hint_for_their_program() {
+    fn embedded_members_show_their_versions_and_get_a_hint_for_their_program() {
         let embedded = |id, own| PolledMember { start: None, ..member(id, |report| report.program = Some((own, 1))) };
         let members = [embedded(0, 1), embedded(1, 2), PolledMember { start: None, ..silent(2) }];
         expect![[r#"

@@ -42,8 +42,9 @@ impl TlsOptions {
     pub fn strip_schemes<'e>(&self, endpoints: impl Iterator<Item = &'e mut String>) -> Result<(), CommandError> {
         for endpoint in endpoints.filter(|endpoint| endpoint.starts_with(SCHEME)) {
             if self.cacert.is_none() {
-                let why = format!("{endpoint} needs --cacert FILE, with the CA that issued the member's certificate");
-                return Err(CommandError::new(Exit::Usage, why));
+                let message =
+                    format!("{endpoint} needs --cacert FILE, with the CA that issued the member's certificate");
+                return Err(CommandError::new(Exit::Usage, message));
             }
             endpoint.drain(..SCHEME.len());
         }
@@ -59,7 +60,7 @@ pub fn endpoint(text: &str) -> Result<String, String> {
 
 /// Loads the certificates that `options` name, for all later connections of this process.
 pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
-    let reject = |why: &str| Err(CommandError::new(Exit::Usage, why));
+    let reject = |message: &str| Err(CommandError::new(Exit::Usage, message));
     let tls = match (&options.cacert, &options.cert, &options.cert_key) {
         (None, None, None) => return Ok(()),
         (Some(ca), None, None) => Tls::new(ca),
@@ -73,12 +74,14 @@ pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Warns if the client's certificate ends soon, or all of its authorities do.
+/// Warns if the client's certificate expires soon, or if all CA certificates do.
 fn warn_of_expiry(options: &TlsOptions) {
-    let expiries = |path: &PathBuf| Description::read(path).into_iter().flatten().map(|it| it.expiry);
-    let own = options.cert.as_ref().and_then(|path| Some((path, expiries(path).min_by_key(|it| it.not_after)?)));
-    let ca = options.cacert.as_ref().and_then(|path| Some((path, expiries(path).max_by_key(|it| it.not_after)?)));
-    for (path, expiry) in own.into_iter().chain(ca) {
+    let expiries = |path: &PathBuf| Description::read(path).into_iter().flatten().map(|description| description.expiry);
+    let client =
+        options.cert.as_ref().and_then(|path| Some((path, expiries(path).min_by_key(|expiry| expiry.not_after)?)));
+    let ca =
+        options.cacert.as_ref().and_then(|path| Some((path, expiries(path).max_by_key(|expiry| expiry.not_after)?)));
+    for (path, expiry) in client.into_iter().chain(ca) {
         if let Some(warning) = expiry.warning(unix_seconds()) {
             notice(format_args!("warning: {}: {expiry} {warning}; see `ios tls renew --help`", path.display()));
         }

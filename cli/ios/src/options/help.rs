@@ -2,14 +2,14 @@
 
 use clap::Command;
 
-/// Builds `program` so that only its own help lists the global options. The help of each command points there.
-/// Completion scripts omit hidden options, so they must not be generated from the result.
-pub fn with_global_options_once(mut program: Command) -> Command {
+/// Builds the command `root` so that only its own help lists the global options. The help of each subcommand points
+/// there. Completion scripts omit hidden options, so they must not be generated from the result.
+pub fn with_global_options_once(mut root: Command) -> Command {
     // This copies the global options into each command.
-    program.build();
-    let name = program.get_name();
+    root.build();
+    let name = root.get_name();
     let pointer = format!("`{name} --help` lists the global options, such as --config, --endpoints and --output.");
-    program.mut_subcommands(|command| hide_global_options(command, &pointer))
+    root.mut_subcommands(|command| hide_global_options(command, &pointer))
 }
 
 fn hide_global_options(command: Command, pointer: &str) -> Command {

@@ -47,13 +47,13 @@ impl LoginOptions {
         if self.plaintext_password {
             iosdb_client::allow_plaintext_passwords();
         }
-        let credentials = Credentials { user: user.to_owned(), password: checked(password)? };
+        let credentials = Credentials { user: user.to_owned(), password: validate_password(password)? };
         iosdb_client::set_default_credentials(credentials.clone());
         self.password = Some(credentials.password.clone());
         Ok(Some(credentials))
     }
 
-    /// The environment in which another `ios` has the same login. Call [`Self::apply`] first.
+    /// The environment variables that give another `ios` process the same login. Call [`Self::apply`] first.
     pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let plaintext = self.plaintext_password.then_some("true");
         let all = [
@@ -67,20 +67,20 @@ impl LoginOptions {
 
 /// Reads a new password. On a terminal, asks for it twice. Without a terminal, reads the first line of standard input.
 pub fn read_new_password(user: &str) -> Result<String, CommandError> {
-    let password = checked(read_line(&format!("New password of {user}: "))?)?;
+    let password = validate_password(read_line(&format!("New password of {user}: "))?)?;
     if io::stdin().is_terminal() && read_line("The same again: ")? != password {
         return Err(usage("the two passwords differ; nothing was changed"));
     }
     Ok(password)
 }
 
-fn checked(password: String) -> Result<String, CommandError> {
+fn validate_password(password: String) -> Result<String, CommandError> {
     let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
     is_valid.then_some(password).ok_or_else(|| usage(&format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")))
 }
 
-fn usage(why: &str) -> CommandError {
-    CommandError::new(Exit::Usage, why)
+fn usage(message: &str) -> CommandError {
+    CommandError::new(Exit::Usage, message)
 }
 
 /// Reads a line from standard input. On a terminal, shows `prompt` and disables echo.

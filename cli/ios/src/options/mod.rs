@@ -67,13 +67,13 @@ impl Global {
     /// An empty variable counts as unset. The TLS variables are passed on as well.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
-        let all =
+        let cluster_variables =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
         let inherited = variables();
-        let is_inherited = all.iter().any(|(name, _)| inherited.iter().any(|it| it == name));
+        let is_inherited = cluster_variables.iter().any(|(name, _)| inherited.iter().any(|variable| variable == name));
         let is_needed =
             is_inherited || self.config.is_some() || !self.endpoints.is_empty() || system_config().is_some();
-        all.into_iter().chain(self.tls.variables()).filter(|_| is_needed).collect()
+        cluster_variables.into_iter().chain(self.tls.variables()).filter(|_| is_needed).collect()
     }
 }
 
@@ -202,11 +202,11 @@ pub fn duration_or_zero(text: &str) -> Result<Nanos, String> {
 pub fn duration(text: &str) -> Result<Nanos, String> {
     match duration_or_zero(text)? {
         Nanos::ZERO => Err("must be longer than zero".to_owned()),
-        span => Ok(span),
+        duration => Ok(duration),
     }
 }
 
-/// Parses the time to live of a lease. An out-of-range value is refused here, because the store would silently clamp
+/// Parses the time to live of a lease. An out-of-range value is rejected here, because the store would silently clamp
 /// it.
 pub fn ttl(text: &str) -> Result<Nanos, String> {
     Some(duration(text)?)
@@ -217,12 +217,14 @@ pub fn ttl(text: &str) -> Result<Nanos, String> {
 /// Parses an option that is a whole number of `unit`s, such as `--seconds`. The text may be a bare number, or a
 /// duration such as `2m`.
 pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Nanos, text: &str) -> Result<u32, String> {
-    let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
-    let span = span.map_err(|error| error.to_string())?;
-    let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
+    let duration = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
+    let duration = duration.map_err(|error| error.to_string())?;
+    let count = u32::try_from(duration.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
     let min = unit.times(MIN.into());
     let max = unit.times(MAX.into());
-    count.filter(|_| span.0.is_multiple_of(unit.0)).ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
+    count
+        .filter(|_| duration.0.is_multiple_of(unit.0))
+        .ok_or(format!("must be from {min} to {max}, in steps of {unit}"))
 }
 
 pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {

@@ -21,7 +21,7 @@ const PURGE_DELAY_OPTION: mi_option_t = 15;
 
 /// The purge delay in milliseconds. Under full load, a member takes several snapshots in this time.
 const PURGE_DELAY_MS: c_long = 10_000;
-/// A member with a smaller budget has no room for ten seconds of free memory, and uses the short delay.
+/// A member with a smaller memory budget cannot afford to keep free memory for ten seconds, and uses the short delay.
 pub const SMALL_BUDGET_BYTES: u64 = 1 << 30;
 const SHORT_PURGE_DELAY_MS: c_long = 100;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,8 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
-/// Also gives up huge pages, which keep 2 MiB resident for each byte in use.
+/// Keeps freed memory for only [`SHORT_PURGE_DELAY_MS`]. Also disables huge pages, because a single byte in use keeps a
+/// whole page of 2 MiB resident.
 pub fn keep_free_memory_briefly() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {

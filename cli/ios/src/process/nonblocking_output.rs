@@ -3,7 +3,7 @@
 //! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not block on its
 //! output. So each stream has a buffer of at most [`BUFFER_BYTES_MAX`] bytes, and a thread that writes the buffer out.
 //! All other threads only append to the buffer. Lines that do not fit are dropped, and the number of dropped lines is
-//! logged once there is room again.
+//! logged once the buffer has space again.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -53,7 +53,7 @@ pub fn start() -> io::Result<()> {
     spawn_writer(&STDERR, "stderr", |bytes| write_to(io::stderr().lock(), bytes))
 }
 
-/// A further stream, whose thread passes the lines to `write`.
+/// Starts an additional stream for a log file. Its thread passes the lines to `write`.
 pub fn start_file(write: impl FnMut(&[u8]) + Send + 'static) -> io::Result<&'static Stream> {
     let stream: &Stream = Box::leak(Box::default());
     thread::Builder::new().name("log file".to_owned()).spawn(move || stream.run_writer(write))?;

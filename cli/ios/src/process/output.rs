@@ -1,7 +1,7 @@
-//! Printing: answers on stdout, notices on stderr, and the formatting of tables and durations.
+//! Printing: results on stdout, notices on stderr, and the formatting of tables and durations.
 //!
-//! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a log file on
-//! a full disk does not stop a member.
+//! `println!` and `eprintln!` panic when a write fails. With the functions here, a closed pipe makes the command exit
+//! silently, and a log file on a full disk does not stop a member.
 //!
 //! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
 //! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes, except in tables and
@@ -37,15 +37,15 @@ pub fn is_unprintable(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `kept` stay
-/// as they are. JSON output can contain unprintable characters from U+007F upwards, because JSON does not require
+/// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `exempt`
+/// stay as they are. JSON output can contain unprintable characters from U+007F upwards, because JSON does not require
 /// them to be escaped. These characters get a `\u` escape, so that the JSON stays valid.
-fn escaped(bytes: &[u8], kept: &[char]) -> String {
+fn escaped(bytes: &[u8], exempt: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
-                _ if !is_unprintable(character) || kept.contains(&character) => text.push(character),
+                _ if !is_unprintable(character) || exempt.contains(&character) => text.push(character),
                 '\0'..' ' => text.extend((character as u8).escape_ascii().map(char::from)),
                 _ => text.push_str(&format!("\\u{:04x}", u32::from(character))),
             }
@@ -55,8 +55,8 @@ fn escaped(bytes: &[u8], kept: &[char]) -> String {
     text
 }
 
-fn escaped_on_terminal<'b>(bytes: &'b [u8], kept: &[char]) -> Cow<'b, [u8]> {
-    if STDOUT_IS_TERMINAL.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
+fn escaped_on_terminal<'b>(bytes: &'b [u8], exempt: &[char]) -> Cow<'b, [u8]> {
+    if STDOUT_IS_TERMINAL.get() == Some(&true) { escaped(bytes, exempt).into_bytes().into() } else { bytes.into() }
 }
 
 /// Formats a key or a value as a field of a line. On a terminal, line breaks are escaped too, so that the data cannot
@@ -70,7 +70,7 @@ pub fn cell(bytes: &[u8]) -> String {
     escaped(bytes, &[])
 }
 
-/// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
+/// Prints bytes on stdout. On a broken pipe, the error has no message, so the command exits silently.
 pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
     write_stdout(&escaped_on_terminal(bytes, &['\n', '\t']))
 }

@@ -32,14 +32,15 @@ pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGU
 /// terminal that has hung up cannot be opened.
 static HAS_TERMINAL: LazyLock<bool> = LazyLock::new(|| File::open("/dev/tty").is_ok());
 
-/// Whether this process ignores a signal. Without `/proc`, the answer is always no.
+/// Whether this process ignores a signal. Without `/proc`, this is always false.
 pub fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
-/// Lets [`handle`] take a signal that was ignored at the start. Only for the program `etcd`, whose scripts expect that.
+/// Lets [`handle`] receive a signal that was ignored at the start. This is only for running as `etcd`, because scripts
+/// written for etcd expect that.
 pub fn stop_ignoring(signal: i32) -> Result<(), CommandError> {
     if is_ignored(signal) {
         signal_hook::flag::register(signal, Arc::default())
@@ -57,8 +58,8 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
     thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(to_error)
 }
 
-/// Whether a signal is meant to stop this program. SIGHUP counts only if the process started with a terminal. Without
-/// a terminal, SIGHUP means "reload", and a reload must not end a command that waits for a lock.
+/// Whether a signal is meant to stop this program. SIGHUP counts only if the process started with a terminal. Without a
+/// terminal, SIGHUP means "reload", and a reload must not terminate a command that waits for a lock.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -67,7 +68,7 @@ pub fn name(signal: i32) -> &'static str {
     signal_name(signal).unwrap_or("a signal")
 }
 
-/// Ends this process with the signal's default action, so that a shell sees the cause.
+/// Terminates this process with the signal's default action, so that a shell sees the cause.
 pub fn exit_with_signal(signal: i32) -> ! {
     // Default signal actions do not apply to PID 1.
     if process::id() != 1 {
@@ -96,7 +97,7 @@ fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
 }
 
-/// From now on, a signal that ends the process removes its temporary paths.
+/// From now on, the process removes its temporary paths before a signal terminates it.
 pub fn clean_up_on_stop() -> Result<(), CommandError> {
     survive_file_size_limit()?;
     handle(&[STOP, RELOAD].concat(), |signal| clean_up_and_exit(signal))

@@ -33,7 +33,7 @@ pub struct LineHelper {
 
 impl LineHelper {
     pub fn new(store: Store) -> Self {
-        let commands = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
+        let commands = COMMANDS.iter().filter_map(|command| command.name.split(' ').next());
         let root = Arguments::command();
         Self { commands: commands.chain(["help", "exit"]).collect(), root, store, hinter: HistoryHinter::new() }
     }
@@ -95,7 +95,7 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
 
 /// The keys that begin with `partial`. Each key is cut off after the first slash that follows `partial`, and is quoted
 /// as the user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not
-/// answer.
+/// respond.
 fn keys(store: &Store, partial: &str) -> BTreeSet<String> {
     let mut candidates = BTreeSet::new();
     let mut from = Vec::new();
@@ -150,21 +150,21 @@ fn split(line: &str) -> (Vec<String>, usize, String) {
     let mut word = String::new();
     let mut quote = None;
     let mut characters = line.char_indices().peekable();
-    while let Some((at, character)) = characters.next() {
+    while let Some((offset, character)) = characters.next() {
         match (quote, character) {
             (Some('"'), '\\') => {
                 word.push(characters.next_if(|(_, next)| ['"', '\\'].contains(next)).map_or('\\', |(_, next)| next));
             }
             (Some(open), _) if character == open => quote = None,
-            (None, '"' | '\'') if at == start => quote = Some(character),
+            (None, '"' | '\'') if offset == start => quote = Some(character),
             (None, ' ') => {
-                let is_branch = ["then", "else"].contains(&&line[start..at]) && line.contains("if ");
-                if line[start..at].ends_with(';') || is_branch {
+                let is_branch = ["then", "else"].contains(&&line[start..offset]) && line.contains("if ");
+                if line[start..offset].ends_with(';') || is_branch {
                     earlier_words.clear();
-                } else if at > start {
+                } else if offset > start {
                     earlier_words.push(word.clone());
                 }
-                start = at + 1;
+                start = offset + 1;
                 word = String::new();
             }
             _ => word.push(character),

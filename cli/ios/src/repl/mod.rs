@@ -1,6 +1,6 @@
 //! `ios repl`: the interactive client.
 //!
-//! On a terminal it has line editing, history and completion. In a pipe it is a filter: one answer for each command,
+//! On a terminal it has line editing, history and completion. In a pipe it is a filter: one response for each command,
 //! without greeting or prompt.
 
 mod completion;
@@ -36,8 +36,8 @@ const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Nanos = Nanos::secs(2);
 
-/// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal,
-/// the exit code does not depend on the answers.
+/// Runs until the input ends. With piped input, the exit code is the most severe code of any line. On a terminal, the
+/// exit code does not depend on the results of the lines.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     with_store(global, |store| {
         let mut interpreter = Interpreter { global, store, interrupts: Interrupts::handle()? };
@@ -52,7 +52,7 @@ struct Interpreter<'a> {
 }
 
 enum LineOutcome {
-    /// The line was answered, or was empty.
+    /// The line has succeeded, or was empty.
     Done,
     /// The line failed, and the reason has been printed.
     Failed(Exit),
@@ -61,7 +61,7 @@ enum LineOutcome {
 }
 
 impl Interpreter<'_> {
-    /// Runs the commands of a line and prints their answers.
+    /// Runs the commands of a line and prints their results.
     fn respond(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
         // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
@@ -77,7 +77,7 @@ impl Interpreter<'_> {
         };
         match non_request {
             Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
-            Some(ParsedLine::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Some(ParsedLine::Invalid(message)) => return line(message).map(|()| LineOutcome::Failed(Exit::Usage)),
             Some(ParsedLine::Program(program)) => return self.run_program(&program),
             None => {}
         }
@@ -104,36 +104,40 @@ impl Interpreter<'_> {
         Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) })
     }
 
-    /// Executes one request and appends its answer to `text`, with a line end. Prints long answers page by page. `read`
-    /// is the line of a request that writes nothing.
+    /// Executes one request and appends its result to `text`, with a line end. Prints long results page by page. If the
+    /// request writes nothing, `read_only_line` is the input line that it came from.
     fn execute(
         &mut self,
         mut request: Bytes,
-        read: Option<&str>,
+        read_only_line: Option<&str>,
         text: &mut Vec<u8>,
     ) -> Result<LineOutcome, CommandError> {
         let mut revision = None;
         loop {
-            let answer = match self.store.send(request.clone()) {
-                Ok(answer) => answer,
+            let response = match self.store.send(request.clone()) {
+                Ok(response) => response,
                 Err(error) => {
                     let error = explain_timeout(self.store, error.into());
                     text.extend(error.message.bytes().chain(*b"\n"));
                     return Ok(LineOutcome::Failed(error.exit));
                 }
             };
-            let revision = *revision.get_or_insert(answer.revision);
-            if let Some(page) = text::page(&request, revision, &answer.reply) {
+            let revision = *revision.get_or_insert(response.revision);
+            if let Some(page) = text::page(&request, revision, &response.reply) {
                 text.extend_from_slice(&page.text);
                 data(&std::mem::take(text))?;
                 request = page.next;
                 continue;
             }
-            let (formatted, outcome) = match text::format_reply(&request, &answer.reply) {
+            let (formatted, outcome) = match text::format_reply(&request, &response.reply) {
                 Ok(formatted) => (formatted, LineOutcome::Done),
-                // Where one reply is too short, as for `lease ls`, the command of `ios` reads all pages.
+                // If the result does not fit into one reply, as can happen for `lease ls`, the line runs as an `ios`
+                // command instead, which reads all pages.
                 Err(formatted) => {
-                    match read.filter(|_| answer.outcomes().is_ok()).and_then(|it| programs::read(it, false)) {
+                    match read_only_line
+                        .filter(|_| response.outcomes().is_ok())
+                        .and_then(|input_line| programs::read(input_line, false))
+                    {
                         Some(ParsedLine::Program(program)) => return self.run_program(&program),
                         _ => (formatted, LineOutcome::Failed(Exit::Error)),
                     }
@@ -162,16 +166,16 @@ fn help() -> String {
              undo: to take back your last change; `history` shows the revisions of others\n\
              Every command of ios works too, with its options, on a line of its own. Ctrl-C stops such a command:\n";
     let root = Arguments::command();
-    let is_listed = |name: &str| COMMANDS.iter().any(|verb| verb.name == name);
+    let is_listed = |name: &str| COMMANDS.iter().any(|command| command.name == name);
     let others: Vec<&str> = completion::subcommands(&root).filter(|name| !is_listed(name)).collect();
     text.extend(others.chunks(9).map(|names| format!("    {}\n", names.join(", "))));
     text + "    help [command]: to explain a command and its options, or to show this text\n    \
             exit: to leave the interactive client\n"
 }
 
-fn describe(verb: &CommandInfo) -> String {
-    let space = if verb.arguments.is_empty() { "" } else { " " };
-    format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.description)
+fn describe(command: &CommandInfo) -> String {
+    let space = if command.arguments.is_empty() { "" } else { " " };
+    format!("    {}{space}{}: {}\n", command.name, command.arguments, command.description)
 }
 
 /// Runs every line of piped input, and continues after a line fails.
@@ -203,7 +207,7 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
                 worst_exit =
                     if [worst_exit, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst_exit.max(exit) };
                 first_failed_line = if failures == 0 { number } else { first_failed_line };
-                failures = failures + 1;
+                failures += 1;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The commands of `ios` in the interactive client. A line that is not a store request, such as `status` or `watch`,
-//! runs as a process of its own, exactly as `ios` with the same words would in a shell. Ctrl-C ends that process and
-//! returns to the prompt.
+//! runs as a process of its own, exactly as `ios` with the same arguments would in a shell. Ctrl-C stops that process
+//! and returns to the prompt.
 
 use super::completion::subcommands;
 use crate::{
@@ -61,13 +61,13 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     }
     let root = Arguments::command();
     let name = root.find_subcommand(&first).map(clap::Command::get_name);
-    let is_command = first == "if" || COMMANDS.iter().any(|verb| verb.name == name.unwrap_or(&first));
+    let is_command = first == "if" || COMMANDS.iter().any(|command| command.name == name.unwrap_or(&first));
     if !is_command && name.is_none() && !spellings::is_foreign_command(first.as_bytes()) && !first.starts_with('-') {
-        let suggestion =
-            closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
-        let why = InvalidCommand(format!("{first:?} is not a command; {suggestion}`help` lists the commands"));
+        let suggestion = closest_name(&first, subcommands(&root))
+            .map_or(String::new(), |closest| format!("did you mean {closest}? "));
+        let error = InvalidCommand(format!("{first:?} is not a command; {suggestion}`help` lists the commands"));
         // A line with several commands is left to the store's parser, whose error says which command is wrong.
-        return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(why.to_string()));
+        return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(error.to_string()));
     }
     let words: Vec<OsString> = match text::words(line) {
         Ok(words) => words.into_iter().map(OsString::from_vec).collect(),
@@ -78,14 +78,14 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         Err(help) if !help.use_stderr() => Some(ParsedLine::Help(help.to_string().trim_end().to_owned())),
         Err(_) if is_request || first == "if" => None,
         // Errors in the store's own commands are left to the store's parser. The next arm handles `etcdctl` and
-        // `redis-cli` commands, for which the command-line parser has better advice.
-        Err(_) if !has_option && COMMANDS.iter().any(|verb| verb.name == first) => None,
+        // `redis-cli` commands, for which the command-line parser has better hints.
+        Err(_) if !has_option && COMMANDS.iter().any(|command| command.name == first) => None,
         Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
 }
 
 fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
-    let invalid = |why: &str| ParsedLine::Invalid(InvalidCommand(why.to_owned()).to_string());
+    let invalid = |reason: &str| ParsedLine::Invalid(InvalidCommand(reason.to_owned()).to_string());
     match command {
         None | Some(Command::Repl) => invalid("you are already in the interactive client"),
         Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
@@ -95,8 +95,8 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
     }
 }
 
-/// Formats a command-line error and its tips as one line, without the usage text. When the client reads from a
-/// pipe, each input line must get exactly one line as its answer.
+/// Formats a command-line error and its tips as one line, without the usage text. When the client reads from a pipe,
+/// each input line must get exactly one line as its response.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return InvalidCommand("a subcommand is missing; add --help to list the subcommands".to_owned()).to_string();
@@ -108,8 +108,8 @@ fn one_line(error: &clap::Error) -> String {
     InvalidCommand(parts.join("; ")).to_string()
 }
 
-/// The handling of Ctrl-C, which reaches both the interactive client and its child process. Ctrl-C ends the client only
-/// while no child process runs.
+/// The handling of Ctrl-C, which reaches both the interactive client and its child process. Ctrl-C terminates the
+/// client only while no child process runs.
 pub struct Interrupts {
     /// Whether the next SIGINT terminates the client.
     exits_client: Arc<AtomicBool>,
@@ -136,12 +136,12 @@ impl Program {
         let ios = children::program::own_path()?;
         let mut process = children::program::tied_to_parent(ios.as_os_str(), Signal::TERM, Purpose::Continuation)?;
         process.args(self.inherited_options(global)).args(&self.words);
-        // The login is not for another cluster or user.
-        if !self.sets(&["--config", "--endpoints", "--user"]) {
+        // Do not pass on the login if the line selects another cluster or user.
+        if !self.has_any_option(&["--config", "--endpoints", "--user"]) {
             process.envs(global.login.variables());
         }
         process.envs(global.tls.variables());
-        // A command may ask a person, but must not consume the next lines of a pipe.
+        // A command may prompt for input on a terminal, but must not consume the next lines of a pipe.
         if !io::stdin().is_terminal() {
             process.stdin(Stdio::null());
         }
@@ -152,7 +152,7 @@ impl Program {
     }
 
     /// Whether the line has one of these options.
-    fn sets(&self, names: &[&str]) -> bool {
+    fn has_any_option(&self, names: &[&str]) -> bool {
         let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
         options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
     }
@@ -160,7 +160,7 @@ impl Program {
     /// The interactive client's global options, except for those that the line sets itself.
     fn inherited_options(&self, global: &Global) -> Vec<OsString> {
         let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
-        // The read mode is not passed to `txn`, because a transaction that writes would refuse it.
+        // The read mode is not passed to `txn`, because a transaction that writes would reject it.
         let reads = self.command.accepts_read_mode() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
         let all: [(&[&str], Option<OsString>); 5] = [
             (&["--config"], global.config.clone().map(Into::into)),
@@ -169,7 +169,7 @@ impl Program {
             (&["--read", "--consistency"], global.read.filter(|_| reads).map(|mode| mode.to_string().into())),
             (&["--log", "--debug"], global.log.clone().map(Into::into)),
         ];
-        let inherited = all.into_iter().filter(|(names, _)| !self.sets(names));
+        let inherited = all.into_iter().filter(|(names, _)| !self.has_any_option(names));
         inherited.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
     }
 }
@@ -179,16 +179,16 @@ impl Program {
 fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let is_long_running =
-        matches!(command, Command::LockRequest(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
+        matches!(command, Command::Locking(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
     match children::exit_code(status) {
         0 => Exit::Ok,
-        // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
+        // Ctrl-C is the normal way to stop a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
-        // `LockRequest` commands, such as `lock`, may run a program of the user. The exit code may be that program's, so it
+        // Locking commands, such as `lock`, may run a program of the user. The exit code may be that program's, so it
         // is not interpreted.
-        _ if matches!(command, Command::LockRequest(_)) => Exit::Error,
-        // As with store requests, "key not found" is an answer and not an error.
+        _ if matches!(command, Command::Locking(_)) => Exit::Error,
+        // As with store requests, "key not found" is a normal result and not an error.
         code if code == Exit::False as i32 => Exit::Ok,
         code => known.into_iter().find(|exit| *exit as i32 == code).unwrap_or(Exit::Error),
     }

@@ -203,7 +203,8 @@ pub struct KeysArguments {
 
 const EMPTY_PREFIX: &str = "an empty prefix matches every key; to grant that: ios role grant ROLE RIGHT --all";
 
-/// Refuses the empty prefix, which an unset variable of the shell gives.
+/// Parses `--prefix`. Rejects the empty prefix, because an unset shell variable would otherwise grant access to all
+/// keys.
 fn granted_prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err(EMPTY_PREFIX) } else { Ok(text.to_owned()) }
 }
@@ -231,13 +232,14 @@ impl KeysArguments {
 }
 
 /// The output of a command, both as lines and as JSON.
-type Printed = (Vec<String>, Value);
+type CommandOutput = (Vec<String>, Value);
 
 /// How `ios user add --prefix` gets the role with the user's name.
 enum OwnRole {
     Add(Permission),
-    /// Nobody has the existing role, whose permissions come second.
+    /// The role exists but no user has it, so it is replaced. Holds the new permission and the role's old permissions.
     Replace(Permission, Vec<Permission>),
+    /// The role exists, and has exactly the wanted permission.
     Keep,
 }
 
@@ -263,7 +265,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     Ok(Exit::Ok)
 }
 
-/// Whether authentication is enabled. If the cluster denies access to this information, the answer is yes.
+/// Whether authentication is enabled. If the cluster denies access to this information, it must be.
 pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
     with_store(global, |store| Session { store }.is_enabled())
         .or_else(|error| if error.is_denial() { Ok(true) } else { Err(error) })
@@ -274,13 +276,13 @@ impl Session<'_> {
         Ok(matches!(self.send_request(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
     }
 
-    fn user(&mut self, global: &Global, command: &UserCommand) -> Result<Printed, CommandError> {
+    fn user(&mut self, global: &Global, command: &UserCommand) -> Result<CommandOutput, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
                 let own_role = prefix.as_ref().map(|prefix| self.plan_own_role(name, prefix)).transpose()?;
                 let hash = if *no_password { None } else { Some(new_hash(global, name)?) };
-                let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
-                self.grant_initial_roles(name, own_role, role).map(|()| done).map_err(|mut error| {
+                let output = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
+                self.grant_initial_roles(name, own_role, role).map(|()| output).map_err(|mut error| {
                     error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
                     error
                 })
@@ -299,7 +301,7 @@ impl Session<'_> {
                 for role in self.names(AuthRequest::ShowUser { name })? {
                     let (permissions, value) = self.describe_permissions(&role)?;
                     lines.push(role.clone());
-                    lines.extend(permissions.iter().map(|right| format!("  {right}")));
+                    lines.extend(permissions.iter().map(|permission| format!("  {permission}")));
                     roles.insert(role, value);
                 }
                 let (limit_lines, limits) = self.limits(Subject::User, name)?;
@@ -310,9 +312,9 @@ impl Session<'_> {
         }
     }
 
-    /// The user's leases stay, because other users may have taken them over.
-    fn delete_user(&mut self, name: &str) -> Result<Printed, CommandError> {
-        let done = self.change(AuthRequest::DeleteUser { name })?;
+    /// Deletes a user. The user's leases stay, because other users may have taken them over.
+    fn delete_user(&mut self, name: &str) -> Result<CommandOutput, CommandError> {
+        let output = self.change(AuthRequest::DeleteUser { name })?;
         if tls().is_some() {
             notice(format_args!(
                 "a certificate of {name} would serve a new user of that name; see `ios tls revoke --help`"
@@ -326,7 +328,7 @@ impl Session<'_> {
             )),
             Err(error) => notice(format_args!("{name} may have left leases, which cannot be listed: {error}")),
         }
-        Ok(done)
+        Ok(output)
     }
 
     fn count_leases(&self, user: &str) -> Result<usize, CommandError> {
@@ -335,8 +337,8 @@ impl Session<'_> {
         let mut next = Some(page_at(LeaseCursor::default()));
         let mut count = 0;
         while let Some(request) = next {
-            let answer = self.store.send(request)?;
-            let Some(OperationReply::LeasePage(page)) = answer.outcomes()?.pop() else {
+            let response = self.store.send(request)?;
+            let Some(OperationReply::LeasePage(page)) = response.outcomes()?.pop() else {
                 return Err(unexpected());
             };
             count += page.rows.items().filter(|row| row.granted.author.user() == Some(user)).count();
@@ -345,8 +347,9 @@ impl Session<'_> {
         Ok(count)
     }
 
-    /// The role of `ios user add --prefix` remains when its user is deleted. A new user with the same name must not
-    /// inherit other rights from it, and its other holders must not gain or lose any.
+    /// Decides how to set up the role of `ios user add --prefix`. Such a role remains when its user is deleted. A new
+    /// user with the same name must not inherit other permissions from it, and its other holders must not gain or lose
+    /// any.
     fn plan_own_role(&mut self, name: &String, prefix: &str) -> Result<OwnRole, CommandError> {
         let (key, end) = bounds_of_prefix(prefix.as_bytes());
         let wanted = Permission { key, end, allow: Allow::ReadWrite };
@@ -360,33 +363,38 @@ impl Session<'_> {
         }
         for user in &users {
             if self.names(AuthRequest::ShowUser { name: user })?.contains(name) {
-                let why = format!(
+                let message = format!(
                     "not done: --prefix would change the role {name}, which {user} has. Share it with --role {name} \
                      instead, or run `ios role delete {name}` first"
                 );
-                return Err(CommandError::new(Exit::NotDone, why));
+                return Err(CommandError::new(Exit::NotDone, message));
             }
         }
         Ok(OwnRole::Replace(wanted, old))
     }
 
     /// Gives a new user its roles.
-    fn grant_initial_roles(&mut self, user: &str, own: Option<OwnRole>, roles: &[String]) -> Result<(), CommandError> {
-        if let Some(OwnRole::Replace(_, old)) = &own {
+    fn grant_initial_roles(
+        &mut self,
+        user: &str,
+        own_role: Option<OwnRole>,
+        roles: &[String],
+    ) -> Result<(), CommandError> {
+        if let Some(OwnRole::Replace(_, old)) = &own_role {
             self.change(AuthRequest::DeleteRole { name: user })?;
             notice(format_args!("the role {user} had no user, and is replaced"));
             old.iter().for_each(|permission| notice(format_args!("  it had: {}", describe(permission).0)));
         }
-        if let Some(OwnRole::Add(wanted) | OwnRole::Replace(wanted, _)) = &own {
+        if let Some(OwnRole::Add(wanted) | OwnRole::Replace(wanted, _)) = &own_role {
             let Permission { key, end, allow } = wanted;
             self.change(AuthRequest::AddRole { name: user })?;
             self.change(AuthRequest::GrantPermission { role: user, key, end, allow: *allow })?;
         }
-        let mut roles = roles.iter().map(String::as_str).chain((own.is_some() || user == ROOT).then_some(user));
+        let mut roles = roles.iter().map(String::as_str).chain((own_role.is_some() || user == ROOT).then_some(user));
         roles.try_for_each(|role| self.change(AuthRequest::GrantRole { user, role }).map(drop))
     }
 
-    fn role(&mut self, command: &RoleCommand) -> Result<Printed, CommandError> {
+    fn role(&mut self, command: &RoleCommand) -> Result<CommandOutput, CommandError> {
         match command {
             RoleCommand::Add(Name { name }) => self.change(AuthRequest::AddRole { name }),
             RoleCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteRole { name }),
@@ -417,7 +425,7 @@ impl Session<'_> {
         }
     }
 
-    fn auth(&mut self, command: &AuthCommand) -> Result<Printed, CommandError> {
+    fn auth(&mut self, command: &AuthCommand) -> Result<CommandOutput, CommandError> {
         let is_enabled = match command {
             AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
             AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
@@ -436,7 +444,7 @@ impl Session<'_> {
         ))
     }
 
-    fn quota(&mut self, command: &QuotaCommand) -> Result<Printed, CommandError> {
+    fn quota(&mut self, command: &QuotaCommand) -> Result<CommandOutput, CommandError> {
         let (prefix, limit) = match command {
             QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
             QuotaCommand::Delete { prefix } => (prefix, None),
@@ -458,14 +466,14 @@ impl Session<'_> {
         self.change(AuthRequest::SetQuota { prefix: prefix.as_bytes(), limit })
     }
 
-    fn set_limits(&mut self, subject: Subject, arguments: &LimitArguments) -> Result<Printed, CommandError> {
+    fn set_limits(&mut self, subject: Subject, arguments: &LimitArguments) -> Result<CommandOutput, CommandError> {
         let LimitArguments { ref name, requests, watches, leases } = *arguments;
         let limits = UserLimits { requests_per_second: requests, watches, leases };
         self.change(AuthRequest::SetLimits { subject, name, limits })
     }
 
     /// The limits of a user or role, in the syntax of `ios user limit`. Returns no line if no limit is set.
-    fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
+    fn limits(&mut self, subject: Subject, name: &str) -> Result<CommandOutput, CommandError> {
         let AuthReply::Limits(limits) = self.send_request(AuthRequest::ShowLimits { subject, name })? else {
             return Err(unexpected());
         };
@@ -482,7 +490,7 @@ impl Session<'_> {
         Ok(permissions)
     }
 
-    fn describe_permissions(&mut self, name: &str) -> Result<Printed, CommandError> {
+    fn describe_permissions(&mut self, name: &str) -> Result<CommandOutput, CommandError> {
         let (lines, values): (Vec<_>, Vec<_>) = self.permissions(name)?.iter().map(describe).unzip();
         Ok((lines, values.into()))
     }
@@ -492,15 +500,15 @@ impl Session<'_> {
     }
 
     /// Sends a request that writes.
-    fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
+    fn change(&mut self, request: AuthRequest<'_>) -> Result<CommandOutput, CommandError> {
         self.send_request(request)?;
         Ok((vec!["OK".to_owned()], json!({})))
     }
 
     fn send_request(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
-        let answer = self.store.send(request.to_bytes())?;
+        let response = self.store.send(request.to_bytes())?;
         let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
-        AuthReply::from_reply(&answer.reply).ok_or_else(unexpected)?.map_err(not_done)
+        AuthReply::from_reply(&response.reply).ok_or_else(unexpected)?.map_err(not_done)
     }
 }
 
@@ -515,7 +523,7 @@ fn unexpected() -> CommandError {
 
 /// A permission in the syntax of `ios role grant`, and as JSON.
 fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
-    let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
+    let access = ALLOWS.iter().find(|(_, other)| other == allow).expect("`ALLOWS` lists every right").0;
     let first = key.escape_ascii().to_string();
     let last = end.escape_ascii().to_string();
     let keys = match (&key[..], &end[..]) {
@@ -524,5 +532,5 @@ fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
         _ if bounds_of_prefix(key).1 == *end => format!("{first} --prefix"),
         _ => format!("{first} {last}"),
     };
-    (format!("{right} {keys}"), json!({ "right": right, "key": first, "end": last }))
+    (format!("{access} {keys}"), json!({ "right": access, "key": first, "end": last }))
 }

@@ -7,14 +7,15 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, date_time_ymd
 use rustix::fs::OFlags;
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
-/// The place that etcd has in the data directory, where clients may have been told to find the certificate.
+/// Where etcd keeps these files in the data directory. Clients may have been told to find the certificate there.
 const DIRECTORY: [&str; 2] = ["fixtures", "client"];
 const FILES: [&str; 2] = ["cert.pem", "key.pem"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Keeps the end within the dates that a certificate can have.
+/// The maximum lifetime, which keeps the expiry within the dates that a certificate can represent.
 const YEARS_MAX: u32 = 1000;
 
-/// The certificate for clients is kept while it is valid, so that they can pin it. Nobody checks that for peers.
+/// Returns a self-signed certificate and its key. The certificate for clients is stored and reused while it is valid,
+/// so that they can pin it. The one for peers is generated anew, because nobody verifies it.
 pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     let AutoTls::Clients { hosts, years } = wanted else { return for_peers() };
     let dir = data.join(DIRECTORY.join("/"));
@@ -28,7 +29,7 @@ pub fn provide(data: &Path, wanted: AutoTls) -> Result<GeneratedPair, String> {
     let new = generate(hosts, years)?;
     let files = [(FILES[0], &new.certificate[..]), (FILES[1], &new.key[..])];
     MemberDirectory::create(data)
-        .and_then(|it| it.write_beside(&DIRECTORY, &files))
+        .and_then(|directory| directory.write_beside(&DIRECTORY, &files))
         .map_err(|error| error.to_string())?;
     tracing::info!(certificate = %dir.join(FILES[0]).display(), "made a self-signed certificate for clients");
     Ok(new)

@@ -125,8 +125,8 @@ fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
     let converted =
         format!("# Converted from {name}. Missing settings have their defaults: see `ios config show`.\n\n{toml}");
     let Some(to) = to else { return data(converted.as_bytes()).map(|()| Exit::Ok) };
-    let written = File::create_new(to).and_then(|mut file| file.write_all(converted.as_bytes()));
-    written.map_err(|error| CommandError::system(&format!("write {}", to.display()), error))?;
+    let result = File::create_new(to).and_then(|mut file| file.write_all(converted.as_bytes()));
+    result.map_err(|error| CommandError::system(&format!("write {}", to.display()), error))?;
     notice(format_args!("wrote {}", to.display()));
     Ok(Exit::Ok)
 }
@@ -183,13 +183,13 @@ fn to_json(file_name: &str, setting: &ResolvedSetting) -> Value {
 
 /// The advanced settings that the file or a variable sets.
 fn advanced_keys(settings: &[ResolvedSetting]) -> Vec<&'static str> {
-    let set = settings.iter().filter(|it| it.is_advanced && it.origin != Origin::Default);
-    set.map(|it| it.key).collect::<BTreeSet<_>>().into_iter().collect()
+    let explicit = settings.iter().filter(|setting| setting.is_advanced && setting.origin != Origin::Default);
+    explicit.map(|setting| setting.key).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> {
     let (name, file, settings) = load(global, path)?;
-    let draft = file.configuration.spec();
+    let spec = file.configuration.spec();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
     let warnings = file.warnings();
@@ -205,7 +205,7 @@ fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> 
     for warning in warnings {
         notice(format_args!("{name}: {warning}"));
     }
-    line(format_args!("{name}: {members}, quorum {}, window {}: {verdict}", draft.quorum, draft.window))?;
+    line(format_args!("{name}: {members}, quorum {}, window {}: {verdict}", spec.quorum, spec.window))?;
     Ok(Exit::Ok)
 }
 
@@ -213,7 +213,7 @@ impl Example {
     /// The host of each member.
     fn hosts(&self) -> Result<Vec<&String>, CommandError> {
         let count = self.hosts.len();
-        let why = match (&self.hosts[..], self.nodes) {
+        let message = match (&self.hosts[..], self.nodes) {
             ([host], nodes) => return Ok(vec![host; nodes.unwrap_or(3).into()]),
             _ if count > NODES_MAX => format!("--host names {count} hosts, but an example has at most {NODES_MAX}"),
             (_, Some(nodes)) if usize::from(nodes) != count => {
@@ -221,7 +221,7 @@ impl Example {
             }
             (hosts, _) => return Ok(hosts.iter().collect()),
         };
-        Err(CommandError::new(Exit::Usage, why))
+        Err(CommandError::new(Exit::Usage, message))
     }
 
     fn text(&self) -> Result<String, CommandError> {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn default_example_sets_only_promised_settings() {
+    fn default_example_sets_no_advanced_settings() {
         let (_, settings) = ClusterFile::parse_with("x.toml", &text(3, Preset::Simple), &[]).unwrap();
         assert!(advanced_keys(&settings).is_empty());
     }
@@ -322,8 +322,8 @@ mod tests {
         for (name, value) in
             [("IOS_CLUSTER_QUORUM", "fixed:9"), ("IOS_NODE_MAX_BATCH", "0"), ("IOS_CLUSTER_WINDOW", "0")]
         {
-            let refused = read(name, value).unwrap_err();
-            assert_eq!((refused.file.as_str(), refused.line), (name, None), "{refused}");
+            let error = read(name, value).unwrap_err();
+            assert_eq!((error.file.as_str(), error.line), (name, None), "{error}");
         }
         let (file, _) = read("IOS_NODE_DELEGATE", "2").unwrap();
         assert_eq!(file.options.delegate, iosdb_core::Delegate::Rotate(2));

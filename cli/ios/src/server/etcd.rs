@@ -38,19 +38,19 @@ const REPLACEMENT_HINT: &str = "\nIf the other members work, replace this one: r
 
 /// The flags, if this process was started as `etcd` or `ios etcd`.
 pub fn arguments() -> Option<Vec<OsString>> {
-    let mut words = env::args_os();
-    (Path::new(&words.next()?).ends_with("etcd") || words.next()? == "etcd").then(|| words.collect())
+    let mut arguments = env::args_os();
+    (Path::new(&arguments.next()?).ends_with("etcd") || arguments.next()? == "etcd").then(|| arguments.collect())
 }
 
-pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
-    let text = |word: OsString| {
-        word.into_string().map_err(|word| CommandError::new(Exit::Usage, format!("{word:?} is not UTF-8")))
+pub fn run(arguments: Vec<OsString>) -> Result<Exit, CommandError> {
+    let text = |argument: OsString| {
+        argument.into_string().map_err(|argument| CommandError::new(Exit::Usage, format!("{argument:?} is not UTF-8")))
     };
     let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"));
     let variables: Result<Vec<_>, CommandError> =
         variables.map(|(name, value)| Ok((text(name)?, text(value)?))).collect();
     let mut variables = variables?;
-    let flags = Flags::read(&words.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables)?;
+    let flags = Flags::read(&arguments.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables)?;
     if flags.is_on("help") || flags.is_on("h") {
         output::data(etcd::help().as_bytes())?;
     } else if flags.is_on("version") {
@@ -60,13 +60,13 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
         let log = flags.log()?;
         etcd_log::start(&log)?;
-        flags.needless().for_each(|line| tracing::info!("{line}"));
+        flags.ignored_flag_messages().for_each(|line| tracing::info!("{line}"));
         flags.unknown.iter().for_each(|name| tracing::warn!("{name} is ignored: etcd has no such flag"));
-        // Variables that are no flags, such as ETCD_ROOT_PASSWORD, may be secrets.
+        // Keep only the variables that are flags, because the others, such as ETCD_ROOT_PASSWORD, may be secrets.
         let has_file = !flags.text("config-file").is_empty();
         variables.retain(|(name, _)| if has_file { name == "ETCD_CONFIG_FILE" } else { !flags.unknown.contains(name) });
         signals::stop_ignoring(SIGINT)?;
-        // The caller prints the error, but only to standard error.
+        // The caller prints the error only to standard error, so log it too if the log goes elsewhere.
         run_member(&flags, &variables).inspect_err(|error| {
             if !log.has_stderr {
                 tracing::error!("{}", error.message);
@@ -90,10 +90,12 @@ impl Member {
             Contents::Disk(identity, metadata) => stored_cluster(flags, identity.as_deref(), metadata)?,
         };
         let file = flags.cluster_file(id, &cluster)?;
-        // A cluster may have moved to TLS since its first start. A dropped flag must not move it back.
+        // A cluster may have switched to TLS since its first start. Omitting a flag must not switch it back to
+        // plaintext.
         let needs_peer_tls = flags.own_peer()?.is_https()
             || match contents {
-                // `etcdctl member update` may come before the flags for TLS.
+                // `etcdctl member update` may have stored an https URL before the member got its TLS flags, so the URL
+                // alone is not enough.
                 Contents::Disk(_, stored) => stored.peer_tls.is_some() && cluster.0[&id].is_https(),
                 Contents::Empty | Contents::Backup => cluster.0.values().any(Peer::is_https),
             };
@@ -116,7 +118,8 @@ impl Member {
     }
 }
 
-/// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
+/// The member's id and the cluster's members, as stored in the data directory. As in etcd, `--initial-cluster` counts
+/// only at the first start, because deployment tools change or drop it afterwards.
 fn stored_cluster(
     flags: &Flags,
     identity: Option<&Identity>,
@@ -153,27 +156,34 @@ impl ServerBinary for EtcdBinary<'_> {
 
     fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
         let Member { id, file, ports } = Member::new(self.0, &Contents::Empty)?;
-        let peers: Vec<_> =
-            file.options.addresses.iter().filter(|(other, _)| **other != id).map(|(_, it)| it.clone()).collect();
+        let peers: Vec<_> = file
+            .options
+            .addresses
+            .iter()
+            .filter(|(other, _)| **other != id)
+            .map(|(_, addresses)| addresses.clone())
+            .collect();
         if peers.is_empty() {
             return Err(self
                 .0
                 .error("initial-cluster", "lists no other member, so there is no cluster to join")
                 .into());
         }
-        let asked = iosdb_server::request_memberships(&peers, ports.peer_tls.as_ref());
-        let (memberships, failures) = asked.map_err(|error| self.failed(ServerError::Tls(error)))?;
+        let result = iosdb_server::request_memberships(&peers, ports.peer_tls.as_ref());
+        let (memberships, failures) = result.map_err(|error| self.failed(ServerError::Tls(error)))?;
         let own = &file.options.addresses[&id];
-        let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
+        let add_command = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
         Ok(match Joiner::Address(own.clone()).find_join_target(&memberships) {
             Ok((id, membership)) => Ok((id, membership.clone())),
-            Err(why @ JoinBlocker::AlreadyMember(id)) => Err(format!(
-                "{why}. Start this member with its old data directory. Only if that is lost, run \
-                 `etcdctl member remove {:x}`, and then `{add}`",
+            Err(blocker @ JoinBlocker::AlreadyMember(id)) => Err(format!(
+                "{blocker}. Start this member with its old data directory. Only if that is lost, run \
+                 `etcdctl member remove {:x}`, and then `{add_command}`",
                 iosdb_server::member_id(id)
             )),
-            Err(why @ JoinBlocker::NotReserved) => Err(format!("{why}. Announce it first: {add}")),
-            Err(why) => Err(format!("{why}: {}. A new member must be announced: {add}", failures.join("; "))),
+            Err(blocker @ JoinBlocker::NotReserved) => Err(format!("{blocker}. Announce it first: {add_command}")),
+            Err(blocker) => {
+                Err(format!("{blocker}: {}. A new member must be announced: {add_command}", failures.join("; ")))
+            }
         })
     }
 
@@ -185,10 +195,10 @@ impl ServerBinary for EtcdBinary<'_> {
         store.add_ancestor(cluster);
     }
 
-    fn rejected(&self, why: StartRejection) -> CommandError {
+    fn rejected(&self, rejection: StartRejection) -> CommandError {
         let message = format!(
-            "{} {why}. Start all members with --initial-cluster-state=new and the same --initial-cluster. To join a \
-             member that already runs alone, run `etcdctl member add` there, and move this directory away",
+            "{} {rejection}. Start all members with --initial-cluster-state=new and the same --initial-cluster. \
+             To join a member that already runs alone, run `etcdctl member add` there, and move this directory away",
             self.0.data().display()
         );
         CommandError::new(Exit::Usage, message)
@@ -226,13 +236,13 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
         tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
     }
-    flags.shortfalls(file).iter().for_each(|line| tracing::warn!("{line}"));
+    flags.unmet_flag_warnings(file).iter().for_each(|line| tracing::warn!("{line}"));
     if file.history_time == Nanos::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
     let server = serve::start(member.config(flags, faults)?, &reserved, &stopper, |error| start_error(error, data))?;
     if server.await_first_service() {
-        // Test libraries wait for these words of etcd.
+        // Test libraries wait for this exact log line of etcd.
         tracing::info!("ready to serve client requests");
         systemd::notify_ready("this member has joined a quorum");
     }
@@ -250,7 +260,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
 }
 
 fn start_error(error: ServerError, data: &Path) -> CommandError {
-    let advice = match &error {
+    let hint = match &error {
         ServerError::Open { error, .. } if hint::is_beyond_repair(error) => Some(REPLACEMENT_HINT.to_owned()),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(format!(": {}", find_listener(address.port())))
@@ -258,6 +268,6 @@ fn start_error(error: ServerError, data: &Path) -> CommandError {
         _ => serve::ownership_hint(&error, data),
     };
     let mut error = CommandError::server(error);
-    error.message.extend(advice);
+    error.message.extend(hint);
     error
 }

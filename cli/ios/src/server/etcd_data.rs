@@ -1,5 +1,6 @@
-//! Restores for `ios etcd`. Only that command knows the member's flags, so it formats the directory at its first start.
-//! It finds the state there as a backup from `ios restore --for-etcd`, or as the result of `etcdutl snapshot restore`.
+//! Restores a backup for `ios etcd`. Only that command knows the member's flags, so it formats the data directory
+//! itself, at its first start. It finds the state in that directory, either as a backup from `ios restore --for-etcd`,
+//! or as the result of `etcdutl snapshot restore`.
 
 use crate::exit::{CommandError, Exit};
 use iosdb_backup::{
@@ -43,7 +44,7 @@ pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> R
     member.set_etcd_aside().map_err(unusable)
 }
 
-/// A state in the data directory, from which a new cluster begins.
+/// A restored state in the data directory, from which a new cluster is bootstrapped.
 pub struct Source {
     file: PathBuf,
     is_of_etcd: bool,
@@ -59,7 +60,8 @@ impl Source {
         })
     }
 
-    /// Fails for a directory on which etcd has run, because the other members of that cluster may have later writes.
+    /// This member's id and the members of the new cluster. Fails for a directory on which etcd has run, because the
+    /// other members of that cluster may have later writes.
     pub fn members(&self, flags: &Flags) -> Result<(NodeId, InitialCluster), CommandError> {
         if !self.is_of_etcd {
             return Ok(flags.initial_cluster()?);
@@ -83,20 +85,21 @@ impl Source {
         };
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
         let listed = peers.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",");
-        let unfit = |why| usage(format!("{data} was restored with --initial-cluster {listed}: {why}"));
-        let mut cluster = listed.parse::<InitialCluster>().map_err(unfit)?;
+        let mismatch_error = |reason| usage(format!("{data} was restored with --initial-cluster {listed}: {reason}"));
+        let mut cluster = listed.parse::<InitialCluster>().map_err(mismatch_error)?;
         let own = flags.own_peer()?;
         if cluster.0.len() == 1 {
             cluster.0.insert(NodeId(0), own.clone());
         }
         let id = cluster.0.iter().find_map(|(id, peer)| (peer.name == own.name).then_some(*id));
-        let id = id.ok_or_else(|| unfit(format!("it lacks this member, whose --name is {}", own.name)))?;
+        let id = id.ok_or_else(|| mismatch_error(format!("it lacks this member, whose --name is {}", own.name)))?;
         Ok((id, cluster))
     }
 
     pub fn read(&self, configuration: &Configuration) -> Result<Machine<Store>, CommandError> {
         let file = &self.file;
-        let mut archive = Archive::open(file, None, Decryption::default(), Arc::new(|it| tracing::warn!("{it}")))?;
+        let mut archive =
+            Archive::open(file, None, Decryption::default(), Arc::new(|event| tracing::warn!("{event}")))?;
         archive.configuration = configuration.clone();
         let Backup { head, mut state, .. } = archive.state_at(None)?;
         state.service_mut().add_ancestor(head.cluster);
@@ -115,24 +118,25 @@ fn separate_wal(flags: &Flags) -> Result<Option<PathBuf>, CommandError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries.map_err(|error| flags.error("wal-dir", format!("cannot read {dir}: {error}")))?,
     };
-    let has_wal = entries.iter().any(|entry| entry.path().extension().is_some_and(|it| it == "wal"));
+    let has_wal = entries.iter().any(|entry| entry.path().extension().is_some_and(|extension| extension == "wal"));
     Ok(has_wal.then(|| dir.into()))
 }
 
-/// An empty data directory must not start afresh while a WAL shows that etcd has run here.
+/// Fails if `--wal-dir` holds a WAL. It shows that etcd has run here, so an empty data directory must not start a new
+/// cluster.
 pub fn check_no_wal(flags: &Flags) -> Result<(), CommandError> {
     let Some(dir) = separate_wal(flags)? else { return Ok(()) };
-    let why = format!(
+    let message = format!(
         "{} holds the data of etcd, but {} has none. To keep it, restore a snapshot with `ios restore --for-etcd`. To \
          start without it, move the WAL away",
         dir.display(),
         flags.data().display()
     );
-    Err(flags.error("wal-dir", why).into())
+    Err(flags.error("wal-dir", message).into())
 }
 
-fn usage(why: String) -> CommandError {
-    CommandError::new(Exit::Usage, why)
+fn usage(message: String) -> CommandError {
+    CommandError::new(Exit::Usage, message)
 }
 
 fn unusable(error: DirectoryError) -> CommandError {

@@ -1,4 +1,4 @@
-//! The log under etcd's flags. Its JSON has the keys that collectors of etcd's log expect.
+//! Logging for `ios etcd`, configured by etcd's flags. Its JSON has the keys that collectors of etcd's log expect.
 
 use crate::{
     exit::CommandError,
@@ -32,11 +32,12 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-/// Call this after [`nonblocking_output::start`].
+/// Starts logging. Call this after [`nonblocking_output::start`].
 pub fn start(settings: &LogSettings) -> Result<(), CommandError> {
     let standard =
         [(settings.has_stderr, nonblocking_output::stderr()), (settings.has_stdout, nonblocking_output::stdout())];
-    let mut streams: Vec<_> = standard.into_iter().filter(|(is_on, _)| *is_on).filter_map(|(_, it)| it).collect();
+    let mut streams: Vec<_> =
+        standard.into_iter().filter(|(is_on, _)| *is_on).filter_map(|(_, stream)| stream).collect();
     for path in &settings.files {
         let started = LogFile::open(path, settings.rotation)
             .and_then(|mut file| nonblocking_output::start_file(move |lines| file.append(lines)));
@@ -87,7 +88,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
 #[derive(Default)]
 struct Fields {
     message: Option<Value>,
-    /// Members of a JSON object, each after a comma.
+    /// The other fields, formatted as members of a JSON object, each preceded by a comma.
     others: String,
 }
 
@@ -95,7 +96,8 @@ impl Fields {
     fn add(&mut self, field: &Field, value: impl Into<Value>) {
         match field.name() {
             "message" => self.message = Some(value.into()),
-            // The audit log has a `caller` of its own.
+            // A field whose name is one of etcd's keys gets a prefix. For example, the audit log has a `caller` of its
+            // own.
             name @ ("level" | "ts" | "caller" | "msg") => self.others += &format!(r#","ios-{name}":{}"#, value.into()),
             name => self.others += &format!(",{}:{}", Value::from(name), value.into()),
         }
@@ -133,14 +135,17 @@ struct LogFile {
 impl LogFile {
     fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
         let file = GuardedPath::new(path)?.open(OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND)?;
-        // A name such as `/dev/stdout` must stay where it is.
-        let rotation = rotation.filter(|_| fs::symlink_metadata(path).is_ok_and(|it| it.is_file()));
+        // Only a regular file is rotated, because a path such as `/dev/stdout` must not be renamed.
+        let rotation = rotation.filter(|_| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file()));
         Ok(Self { path: path.to_owned(), file, rotation })
     }
 
     fn append(&mut self, lines: &[u8]) {
         if let Some(rotation) = self.rotation
-            && self.file.metadata().is_ok_and(|it| it.len() > 0 && it.len() + lines.len() as u64 > rotation.bytes)
+            && self
+                .file
+                .metadata()
+                .is_ok_and(|metadata| metadata.len() > 0 && metadata.len() + lines.len() as u64 > rotation.bytes)
             && let Err(error) = self.rotate(rotation, Duration::from_nanos(unix_ns()))
         {
             self.rotation = None;
@@ -149,11 +154,12 @@ impl LogFile {
         nonblocking_output::write_to(&self.file, lines);
     }
 
-    /// An old file has the name of the log, a dot, and the Unix time of its end in nanoseconds.
+    /// Renames the current file, starts a new one, and deletes the old files that `rotation` no longer keeps. An old
+    /// file has the name of the log, a dot, and the Unix time of its rotation in nanoseconds.
     fn rotate(&mut self, rotation: Rotation, now: Duration) -> io::Result<()> {
         let prefix = format!("{}.", self.path.file_name().unwrap_or_default().display());
-        let old = |end: u128| self.path.with_file_name(format!("{prefix}{end:020}"));
-        match fs::rename(&self.path, old(now.as_nanos())) {
+        let old_path = |end: u128| self.path.with_file_name(format!("{prefix}{end:020}"));
+        match fs::rename(&self.path, old_path(now.as_nanos())) {
             // Someone has deleted or moved the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
@@ -164,10 +170,10 @@ impl LogFile {
         let mut ends: Vec<u128> = entries.filter_map(|entry| end_of(entry.file_name().to_str()?)).collect();
         ends.sort_unstable();
         self.file = new.file;
-        for (newer, end) in ends.into_iter().rev().enumerate() {
+        for (newer_files, end) in ends.into_iter().rev().enumerate() {
             let is_old = rotation.age.is_some_and(|age| end < now.saturating_sub(age).as_nanos());
-            if is_old || rotation.files.is_some_and(|files| newer >= files) {
-                fs::remove_file(old(end))?;
+            if is_old || rotation.files.is_some_and(|files| newer_files >= files) {
+                fs::remove_file(old_path(end))?;
             }
         }
         Ok(())

@@ -53,14 +53,15 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 }
 
 struct DataDirectory {
-    /// The slots of the identity file that hold a damaged copy of the identity.
+    /// The slots of the identity file that hold a corrupted copy of the identity.
     corrupted_slots: Vec<usize>,
     segments_with_corrupted_copies: Vec<FileId>,
     /// Whether `ios recover seal` has sealed the directory, so that its member never votes again.
     is_sealed: bool,
-    /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
+    /// The names of the corrupted files that the next start rewrites from a copy, such as the genesis file, which holds
+    /// the cluster's first configuration.
     corrupted_files: Vec<&'static str>,
-    /// Whether the snapshot is damaged, and the log has all of its batches.
+    /// Whether the snapshot is corrupted but can be rebuilt, because the log has all of its batches.
     can_rebuild_snapshot: bool,
     identity: Identity,
     recovered: Recovered,
@@ -153,7 +154,7 @@ impl DataDirectory {
         if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
             problems.push(format!(
                 "log: {} corrupt, indexes {first} to {last}; {remedy}",
-                count_with_command(unknown.len(), "record")
+                count_with_is_or_are(unknown.len(), "record")
             ));
         }
         if self.recovered.has_loss() {
@@ -270,6 +271,6 @@ fn read_with_holes(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<
 }
 
 /// For example "1 record is" or "2 records are".
-fn count_with_command(count: usize, what: &str) -> String {
-    if count == 1 { format!("1 {what} is") } else { format!("{count} {what}s are") }
+fn count_with_is_or_are(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun} is") } else { format!("{count} {noun}s are") }
 }

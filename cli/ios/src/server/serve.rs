@@ -55,9 +55,9 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let listen = Listen::default();
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
     iosdb_server::format(&data, id, &file.configuration).map_err(|error| {
-        let advice = occupied_hint(&error, global, &data);
+        let hint = occupied_hint(&error, global, &data);
         let mut error = start_error(error, &file, &command);
-        error.message.extend(advice);
+        error.message.extend(hint);
         error
     })?;
     report_owner(&data);
@@ -84,7 +84,7 @@ pub fn occupied_hint(error: &ServerError, global: &Global, data: &Path) -> Optio
     })
 }
 
-/// Says who has the files, after root has written into the data directory of another user.
+/// Prints who owns the new files, after root has written into the data directory of another user.
 pub fn report_owner(data: &Path) {
     let path = data.display();
     if let Some(owner) = Owner::of_files_as_root(data) {
@@ -100,7 +100,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
-    file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
+    file.override_listen(id, listen.clone()).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     prepare_memory(&file)?;
     let stopper = prepare_process()?;
     if serve.until_eof {
@@ -124,16 +124,17 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     if serve.init && global.config.is_none() && Directory::is_blank(&data).unwrap_or(false) {
         warn_about_new_cluster(&file, id, &data);
     }
-    let others_of_dev = serve.detour.iter().filter(|(peer, _)| peer.ip().is_loopback()).count();
-    let founds_test_cluster = when_empty == WhenEmpty::Bootstrap && file.members.len() == 1 + others_of_dev;
-    let program = &mut ServeBinary { file: &file, command, cluster, is_automatic: serve.join.is_none() };
+    let other_dev_members = serve.detour.iter().filter(|(peer, _)| peer.ip().is_loopback()).count();
+    let bootstraps_test_cluster = when_empty == WhenEmpty::Bootstrap && file.members.len() == 1 + other_dev_members;
+    let binary = &mut ServeBinary { file: &file, command, cluster, is_automatic: serve.join.is_none() };
     let intent = Intent {
         when_empty,
         first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
         forces_new_cluster: serve.force_new_cluster == Some(id),
         ..Intent::default()
     };
-    let (_, faults) = fault_variable::guard(&data, founds_test_cluster, || lifecycle::prepare(program, &data, intent))?;
+    let (_, faults) =
+        fault_variable::guard(&data, bootstraps_test_cluster, || lifecycle::prepare(binary, &data, intent))?;
     file.options.replace_after =
         if serve.replace { Some(Nanos::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
@@ -153,13 +154,13 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
     systemd::notify_ready(&format!("{id} has read its data and listens"));
     if Directory::is_joining(&data) {
-        log_way_to_vote(id, file.options.replace_after);
+        log_how_to_become_a_voter(id, file.options.replace_after);
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_code_of(end, &file, &command)
 }
 
-fn log_way_to_vote(NodeId(id): NodeId, replace_after: Option<Nanos>) {
+fn log_how_to_become_a_voter(NodeId(id): NodeId, replace_after: Option<Nanos>) {
     let wait = replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}"));
     tracing::info!(
         "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a new \
@@ -203,19 +204,19 @@ fn check_replace_options(
     if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
         && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
     {
-        let why =
+        let message =
             format!("with replace = \"auto\", a member that has lost its disk asks the others as a client: {TLS_HINT}");
-        return Err(CommandError::new(Exit::Usage, why));
+        return Err(CommandError::new(Exit::Usage, message));
     }
     if !serve.init {
         return Ok(());
     }
-    let why = format!(
+    let message = format!(
         "--init cannot be used with replace = \"auto\": an empty data directory would mean both a new cluster and a \
          lost disk. Remove --init. To bootstrap a new cluster, run this once: {}",
         command.init_text()
     );
-    Err(CommandError::new(Exit::Usage, why))
+    Err(CommandError::new(Exit::Usage, message))
 }
 
 struct ServeBinary<'a> {
@@ -239,7 +240,7 @@ impl ServerBinary for ServeBinary<'_> {
     }
 
     fn find_join_target(&mut self) -> Result<JoinTarget, CommandError> {
-        let advice = || {
+        let hint = || {
             format!(
                 ". If the disks of a quorum are lost, `ios doctor` prints what to do. Only to bootstrap a new cluster, \
              run: {}",
@@ -249,7 +250,7 @@ impl ServerBinary for ServeBinary<'_> {
         Ok(new_disk::find_join_target(
             &mut self.cluster,
             self.command.id,
-            &self.is_automatic.then(advice).unwrap_or_default(),
+            &self.is_automatic.then(hint).unwrap_or_default(),
         )?)
     }
 
@@ -266,9 +267,9 @@ impl ServerBinary for ServeBinary<'_> {
         store.add_ancestor(cluster);
     }
 
-    fn rejected(&self, why: StartRejection) -> CommandError {
+    fn rejected(&self, rejection: StartRejection) -> CommandError {
         let data = self.command.data.to_owned();
-        self.failed(ServerError::Directory(match why {
+        self.failed(ServerError::Directory(match rejection {
             StartRejection::Empty if data.exists() => DirectoryError::Blank(data),
             StartRejection::Empty => DirectoryError::Missing(data),
             StartRejection::Occupied => DirectoryError::Formatted(data),
@@ -281,7 +282,7 @@ impl ServerBinary for ServeBinary<'_> {
     }
 }
 
-/// The exit code of a member that has ended. If the member has failed, returns its error with a suggested command.
+/// The exit code of a member that has stopped. If the member has failed, returns its error with a suggested command.
 fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
@@ -352,10 +353,10 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice =
+    let hint =
         new_disk::hint::for_start_error(&error, file, command, tls()).or_else(|| ownership_hint(&error, command.data));
-    let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_hint(file, command)));
-    let words = match &error {
+    let hint = hint.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_hint(file, command)));
+    let explanation = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => NO_DATA_HINT.to_owned(),
         ServerError::Directory(Formatted(_)) => "; start the member without formatting".to_owned(),
         ServerError::Directory(DirectoryError::OfEtcd(_)) => {
@@ -367,16 +368,16 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => String::new(),
     };
     let mut error = CommandError::server(error);
-    error.message += &words;
+    error.message += &explanation;
     if is_unformatted && command.config.is_none() {
         error.message += ", and without --config its cluster has one member";
     }
     error.message.extend(next_command.into_iter().flat_map(|next_command| [": ".to_owned(), next_command]));
-    error.message.extend(advice);
+    error.message.extend(hint);
     error
 }
 
-/// Advice appended to the error about a plaintext port on a non-loopback address.
+/// The hint that is appended to the error about a plaintext port on a non-loopback address.
 fn tls_hint(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
     let insecure_hint = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
     if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {
@@ -416,7 +417,7 @@ pub(super) fn ownership_hint(error: &ServerError, data: &Path) -> Option<String>
     }
 }
 
-/// Checks the budget before a data directory is formatted, and adapts the allocator to it.
+/// Checks the memory budget before a data directory is formatted, and adapts the allocator to it.
 pub(super) fn prepare_memory(file: &ClusterFile) -> Result<(), CommandError> {
     let budget = file.memory_budget();
     let available = iosdb_server::memory_limit();
@@ -433,7 +434,7 @@ pub(super) fn prepare_memory(file: &ClusterFile) -> Result<(), CommandError> {
     reservations(file).map(drop)
 }
 
-/// Sets the default of `disk`, and says what the budget means for the quota.
+/// Uses the measured disk space as the default of the setting `disk`, and logs if the space limits the quota.
 pub(super) fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryError> {
     let Some(space) = Directory::open(data)?.measure_space()? else { return Ok(()) };
     let quota_with = |disk| Some(ClusterFile { disk, ..file.clone() }.reservations().ok()?.store.quota_bytes);
@@ -463,8 +464,9 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
         (None, [only]) => only.id,
         (None, _) => {
             let mut message = format!("--id is missing: the configuration lists the members {}", known.join(", "));
-            if let [here] = address_checks::local_members(file)[..] {
-                message += &format!(". This machine has the address of {here}: {} --id {}", own_command(), here.0);
+            if let [local_id] = address_checks::local_members(file)[..] {
+                message +=
+                    &format!(". This machine has the address of {local_id}: {} --id {}", own_command(), local_id.0);
             }
             return Err(CommandError::new(Exit::Usage, message));
         }
@@ -488,7 +490,7 @@ pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
     arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
 }
 
-/// Ends the whole process when any thread panics: a member must not keep running with only some of its threads.
+/// Exits the whole process when any thread panics: a member must not keep running with only some of its threads.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         // The default hook is not called, because it writes directly to stderr and could block for ever.
@@ -539,7 +541,7 @@ fn stop_on_signals(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> 
 }
 
 fn stop_at_end_of_input(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
-    // A member that is paused when its parent dies would never see the end.
+    // A member that is paused when its parent dies would never see the end of its input, so it is resumed then.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
         .map_err(|error| CommandError::system("request the parent-death signal", error))?;
@@ -551,6 +553,6 @@ fn stop_at_end_of_input(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandEr
 }
 
 fn spawn_thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CommandError> {
-    let started = std::thread::Builder::new().name(name.to_owned()).spawn(body);
-    started.map(drop).map_err(|error| CommandError::system("start a thread", error))
+    let result = std::thread::Builder::new().name(name.to_owned()).spawn(body);
+    result.map(drop).map_err(|error| CommandError::system("start a thread", error))
 }

@@ -1,4 +1,4 @@
-//! The cluster's side of `ios ui`: chooses a member, and forwards requests to it.
+//! The half of `ios ui` that talks to the cluster: chooses a member, and forwards requests to it.
 
 use super::request::{Request, respond_with_text};
 use crate::{
@@ -25,20 +25,21 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// A member is probed again after this time, also while it owes a response.
+/// A member is probed again after this time, also while its response is pending.
 const PROBE_INTERVAL: Nanos = Nanos::secs(1);
-/// Once a member without a leader has answered, how long to wait for one that has a leader.
+/// Once a member without a leader has responded, how long to wait for one that has a leader.
 const BETTER_MEMBER_TIMEOUT: Nanos = Nanos::millis(300);
 /// The number of probes after which a response counts as lost, although its member is alive.
 const PROBES_MAX: usize = 300;
-const FORWARDED: [&str; 3] = ["ios-read", "user-agent", "x-user-agent"];
+/// The headers of the browser's request that are passed on to the member.
+const FORWARDED_HEADERS: [&str; 3] = ["ios-read", "user-agent", "x-user-agent"];
 const NO_MEMBER: &str = "no member can be used; ";
 
 pub struct Members {
     cluster: ClusterId,
     timeout: Nanos,
     tls: TlsOptions,
-    /// The lines that every request gets.
+    /// The header lines that are added to every forwarded request.
     headers: String,
     /// The client addresses with the chosen one first, and until when that choice holds.
     choice: Mutex<(Vec<String>, Time)>,
@@ -50,7 +51,7 @@ impl Members {
         let addresses = endpoints(global)?;
         let timeout = global.timeout;
         let cluster = find_cluster(&addresses, tls().as_ref(), timeout);
-        let cluster = cluster.map_err(|why| CommandError::unreachable(NO_MEMBER, why))?;
+        let cluster = cluster.map_err(|errors| CommandError::unreachable(NO_MEMBER, errors))?;
         let mut headers = "connection: close\r\n".to_owned();
         if let Some(Credentials { user, password }) = credentials {
             headers += &format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{password}")));
@@ -60,7 +61,8 @@ impl Members {
         members.choose(false).map(|_| members)
     }
 
-    /// Stays with a member until it fails, or until it lacks a leader that another one has.
+    /// Returns the address of the member to use. The choice changes only when that member fails, or lacks a leader that
+    /// another one has.
     fn choose(&self, has_failed: bool) -> Result<String, CommandError> {
         let (mut addresses, until) = self.choice.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if !has_failed && Clock::default().now() < until {
@@ -69,9 +71,9 @@ impl Members {
         let cluster = self.cluster;
         let timeout = self.timeout;
         let mut errors = MemberErrors::default();
-        // A race alone would leave a member that is busy for a moment.
-        let kept = probe(cluster, &addresses[0], PROBE_INTERVAL).ok().filter(|(has_leader, _)| *has_leader);
-        let mut best = kept.map(|(_, others)| (addresses[0].clone(), others));
+        // Try the current member first, because a race would switch away from it whenever it is briefly busy.
+        let current = probe(cluster, &addresses[0], PROBE_INTERVAL).ok().filter(|(has_leader, _)| *has_leader);
+        let mut best = current.map(|(_, others)| (addresses[0].clone(), others));
         let candidates = addresses.iter().filter(|_| best.is_none()).cloned();
         let mut race = Race::new(candidates, move |address| probe(cluster, address, timeout));
         while let Some((address, result)) = race.next() {
@@ -96,7 +98,7 @@ impl Members {
         Ok(chosen)
     }
 
-    /// Reads the certificates each time, so that a renewal needs no restart.
+    /// Connects to the chosen member. The certificates are read each time, so that a renewal needs no restart.
     fn connect(&self, has_failed: bool) -> io::Result<(Stream, String)> {
         let address =
             self.choose(has_failed).map_err(|error| io::Error::new(ErrorKind::NotConnected, error.message))?;
@@ -108,7 +110,8 @@ impl Members {
         Ok((Stream::new(socket, &address, &config.transpose().map_err(io::Error::other)?)?, address))
     }
 
-    /// Sends the request at most once, because it may be a write. If the member then fails, so does the response.
+    /// Forwards a request, and streams the response to the browser. The request is sent at most once, because it may be
+    /// a write. If the member fails after that, the browser gets an error or a truncated response.
     pub fn forward(&self, request: &Request, body: &[u8], mut browser: &TcpStream) -> io::Result<()> {
         let retry =
             |error: io::Error| if error.kind() == ErrorKind::NotConnected { Err(error) } else { self.connect(true) };
@@ -117,9 +120,10 @@ impl Members {
             Err(error) => return respond_with_text(browser, 502, &error.to_string()),
         };
         let mut head = format!("{} {} HTTP/1.1\r\nhost: {address}\r\n{}", request.method, request.target, self.headers);
-        head.extend(FORWARDED.iter().filter_map(|name| Some(format!("{name}: {}\r\n", request.header(name)?))));
+        head.extend(FORWARDED_HEADERS.iter().filter_map(|name| Some(format!("{name}: {}\r\n", request.header(name)?))));
         head += &format!("content-length: {}\r\n\r\n", body.len());
-        // A member may refuse a long body before it has read all of it, so its response counts even if this fails.
+        // A member may reject a long body before it has read all of it, so its response is read even if this write
+        // fails.
         _ = member.write_all(&[head.as_bytes(), body].concat()).and_then(|()| member.flush());
         member.socket().set_read_timeout(Some(PROBE_INTERVAL.into()))?;
         let mut buffer = [0; 16 << 10];
@@ -134,7 +138,7 @@ impl Members {
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) && is_alive() => {}
                 _ if has_begun => return Ok(()),
-                // A browser may repeat a request whose connection ends without a response.
+                // Always send a response, because a browser may repeat a request whose connection closes without one.
                 _ => return respond_with_text(browser, 502, &format!("{address} has stopped answering")),
             }
         }
@@ -145,8 +149,8 @@ impl Members {
 /// at another cluster, and where the password would cross a network in plain text.
 fn probe(cluster: ClusterId, address: &str, timeout: Nanos) -> Result<(bool, Vec<String>), MemberError> {
     let mut connection = DirectConnection::to_member(cluster, &at(address), timeout)?;
-    let mut ask = |body| connection.send_request(&ClientRequest::new(0, body));
-    match (ask(Body::Members)?, ask(Admin::Status.into())?) {
+    let mut send = |body| connection.send_request(&ClientRequest::new(0, body));
+    match (send(Body::Members)?, send(Admin::Status.into())?) {
         (ClientResponse::Members { members, .. }, ClientResponse::Status { status, .. }) => {
             Ok((status.leader.is_some() && status.role != ReportedRole::Learner, members.into_values().collect()))
         }

@@ -31,7 +31,8 @@ use std::{
 };
 use subtle::ConstantTimeEq;
 
-/// Of more connections that have not shown the secret, the oldest is closed. So idle ones cannot lock the user out.
+/// The maximum number of connections that have not presented the secret. Beyond that, the oldest is closed, so that
+/// idle connections cannot lock the user out.
 const UNAUTHENTICATED_MAX: usize = 64;
 
 #[derive(Args, Debug)]
@@ -54,7 +55,7 @@ struct Console {
 struct Link {
     code: String,
     url: String,
-    /// A page that leads to `url`.
+    /// A temporary HTML page that redirects to `url`.
     file: Option<TemporaryPath>,
 }
 
@@ -62,10 +63,10 @@ pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> R
     signals::clean_up_on_stop()?;
     let members = Members::find(global, credentials)?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port.unwrap_or(0)));
-    let failed = |error: io::Error| CommandError::system(&format!("serve the console at {address}"), error);
-    let listener = TcpListener::bind(address).map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    let mut link = Link::new(address).map_err(failed)?;
+    let to_error = |error: io::Error| CommandError::system(&format!("serve the console at {address}"), error);
+    let listener = TcpListener::bind(address).map_err(to_error)?;
+    let address = listener.local_addr().map_err(to_error)?;
+    let mut link = Link::new(address).map_err(to_error)?;
     output::notice("The console runs with your rights until Ctrl-C. This link works once:");
     output::line(&link.url)?;
     if !options.no_open
@@ -73,8 +74,8 @@ pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> R
     {
         output::notice(format_args!("cannot start a browser: {error}; open the link yourself"));
     }
-    let console = Console { address, secret: new_secret().map_err(failed)?, link: link.into(), members };
-    Arc::new(console).accept(&listener).map_err(failed)
+    let console = Console { address, secret: new_secret().map_err(to_error)?, link: link.into(), members };
+    Arc::new(console).accept(&listener).map_err(to_error)
 }
 
 fn new_secret() -> io::Result<String> {
@@ -87,7 +88,8 @@ impl Link {
         Ok(Self { url: format!("http://{address}/ui/#code={code}"), code, file: None })
     }
 
-    /// Passes the link in a private file. On a command line, another user could read it and use it first.
+    /// Opens the link in a browser, if one is available. The link is passed in a private file, because another user
+    /// could read it on a command line and use it first.
     fn open_in_browser(&mut self) -> io::Result<()> {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         let desktop = variable("DISPLAY").or(variable("WAYLAND_DISPLAY")).map(|_| "xdg-open".into());
@@ -98,7 +100,7 @@ impl Link {
         write!(file, r#"<!doctype html><meta http-equiv="refresh" content="0;url={}">"#, self.url)?;
         let mut command = child::command(program, Purpose::Helper);
         command.arg(page.path());
-        // Ctrl-C must not end the browser.
+        // A separate process group keeps Ctrl-C from terminating the browser.
         command.process_group(0);
         let mut browser = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         self.file = Some(page);
@@ -127,7 +129,7 @@ impl Console {
         }
     }
 
-    /// Answers one request. The connection counts as a stranger's until `unauthenticated` is dropped.
+    /// Handles one request. The connection counts towards [`UNAUTHENTICATED_MAX`] until `unauthenticated` is dropped.
     fn serve(&self, socket: &TcpStream, unauthenticated: Arc<TcpStream>) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
         let Some(request) = Request::read(&mut reader) else {
@@ -137,11 +139,12 @@ impl Console {
         if request.is_foreign() {
             respond_with_text(socket, 403, "only the console's own pages may use this port")
         } else if request.method == "GET" && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
-            let mark = |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
-            respond(socket, &iosdb_store_server::console_file(path).map(mark))
+            let mark_as_local =
+                |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
+            respond(socket, &iosdb_store_server::console_file(path).map(mark_as_local))
         } else if request.method == "POST" && path == "/session" {
             self.redeem(socket, &request)
-        } else if shows(&request, &self.secret) {
+        } else if has_bearer_token(&request, &self.secret) {
             drop(unauthenticated);
             match request.read_body(&mut reader) {
                 Some(body) => self.members.forward(&request, &body, socket),
@@ -155,7 +158,7 @@ impl Console {
     /// Exchanges the code of the link for the secret.
     fn redeem(&self, socket: &TcpStream, request: &Request) -> io::Result<()> {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
-        if !shows(request, &link.code) {
+        if !has_bearer_token(request, &link.code) {
             drop(link);
             return respond_with_text(socket, 401, "this link is not valid, or was used before");
         }
@@ -166,7 +169,7 @@ impl Console {
     }
 }
 
-fn shows(request: &Request, secret: &str) -> bool {
-    let shown = request.header("authorization").and_then(|header| header.strip_prefix("Bearer "));
-    shown.is_some_and(|shown| shown.as_bytes().ct_eq(secret.as_bytes()).into())
+fn has_bearer_token(request: &Request, secret: &str) -> bool {
+    let token = request.header("authorization").and_then(|header| header.strip_prefix("Bearer "));
+    token.is_some_and(|token| token.as_bytes().ct_eq(secret.as_bytes()).into())
 }

@@ -1,4 +1,4 @@
-//! The browser's side of `ios ui`: HTTP/1.1 with one request for each connection.
+//! The half of `ios ui` that talks to the browser: HTTP/1.1 with one request for each connection.
 
 use http::Response;
 use iosdb_net::names::host_of;
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-/// A browser also sends the cookies of all other programs on this host.
+/// The limit is generous, because a browser also sends the cookies of all other programs on this host.
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 const HEADERS_MAX: usize = 64;
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -21,7 +21,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Reads up to the body.
+    /// Reads the request line and the headers, but not the body.
     pub fn read(reader: &mut impl BufRead) -> Option<Self> {
         let mut head = Vec::new();
         let mut reader = reader.take(HEAD_BYTES_MAX);
@@ -29,8 +29,10 @@ impl Request {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut parsed = httparse::Request::new(&mut headers);
         parsed.parse(&head).ok().filter(httparse::Status::is_complete)?;
-        let headers =
-            parsed.headers.iter().map(|it| (it.name.to_lowercase(), String::from_utf8_lossy(it.value).into()));
+        let headers = parsed
+            .headers
+            .iter()
+            .map(|header| (header.name.to_lowercase(), String::from_utf8_lossy(header.value).into()));
         Some(Self { method: parsed.method?.into(), target: parsed.path?.into(), headers: headers.collect() })
     }
 
@@ -41,13 +43,13 @@ impl Request {
         reader.read_exact(&mut body).ok().map(|()| body)
     }
 
-    /// `name` is in lower case.
+    /// The value of a header. `name` must be in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// Whether a page of another origin has sent this, or one whose name was rebound to this machine. The port in
-    /// `Host` may be that of a tunnel.
+    /// Whether the request comes from a page of another origin, or from one whose host name was rebound to this machine
+    /// (DNS rebinding). The port in `Host` is not checked, because it may be that of a tunnel.
     pub fn is_foreign(&self) -> bool {
         let host = self.header("host").unwrap_or_default();
         !["127.0.0.1", "localhost"].contains(&host_of(host))

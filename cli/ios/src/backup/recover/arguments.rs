@@ -79,7 +79,7 @@ pub struct Loss {
 impl Loss {
     /// The members that `--dead` names.
     pub fn dead(&self, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, CommandError> {
-        let dead = self.dead.iter().try_fold(NodeSet::EMPTY, |all, word| Ok(all.union(select(word, members)?)));
-        dead.map_err(|why: String| CommandError::new(Exit::Usage, format!("--dead: {why}")))
+        let dead = self.dead.iter().try_fold(NodeSet::EMPTY, |all, selector| Ok(all.union(select(selector, members)?)));
+        dead.map_err(|reason: String| CommandError::new(Exit::Usage, format!("--dead: {reason}")))
     }
 }

@@ -1,4 +1,5 @@
-//! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
+//! `ios recover` creates a new cluster from the surviving data directories after a permanent loss of quorum. In this
+//! module, a *disk* is the data directory of one member.
 //!
 //! [`takeover`] needs one disk and one command.
 //!
@@ -13,7 +14,7 @@ pub mod arguments;
 mod takeover;
 
 use crate::{
-    backup::print_beside,
+    backup::print_for_user,
     connection,
     exit::{CommandError, Exit},
     options::{Format, Global},
@@ -68,7 +69,7 @@ fn is_json(global: &Global) -> bool {
 fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let identity = identity_to_seal(path)?;
     let node = identity.node;
-    // A retired disk has no vote that a running cluster could miss.
+    // A retired disk can no longer vote, so sealing it cannot take a vote away from a running cluster.
     if !identity.incarnation.is_retired() {
         ensure_no_quorum_runs(global, &identity)?;
     }
@@ -83,13 +84,14 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
+/// Fails if the cluster has a leader, or if a member denies access, so that a running quorum cannot be ruled out.
 fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let node = identity.node;
     let cluster = identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster);
     ensure_members_listed(global, identity)?;
     let members = members::query_all(&global.cluster())?;
-    if let Some(why) = members.iter().find_map(PolledMember::access_error) {
-        return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
+    if let Some(reason) = members.iter().find_map(PolledMember::access_error) {
+        return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {reason}")));
     }
     let cluster = cluster.or_else(|| members::statuses(&members).find_map(|status| status.cluster));
     if let Some(leader) = cluster.and_then(|cluster| leader_of(&members, cluster)) {
@@ -102,7 +104,8 @@ fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), Com
     Ok(())
 }
 
-/// The identity names no cluster if it had to be guessed.
+/// Reads the identity of the disk at `path`. If the identity is lost, it is guessed from the rest of the disk, and then
+/// it names no cluster.
 fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
     let mut directory = open(path)?;
     match identity_in(&mut directory) {
@@ -110,19 +113,20 @@ fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
             let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
             Err(CommandError::new(Exit::Usage, message))
         }
-        Err(error) if error.is_identity_lost() => {
-            guess_identity(&mut directory, 0).map(|(identity, _)| identity).ok_or_else(|| unreadable(path, error))
-        }
-        found => found.map_err(|error| unreadable(path, error)),
+        Err(error) if error.is_identity_lost() => guess_identity(&mut directory, 0)
+            .map(|(identity, _)| identity)
+            .ok_or_else(|| unreadable_disk_error(path, error)),
+        result => result.map_err(|error| unreadable_disk_error(path, error)),
     }
 }
 
 /// Checks that the configuration file lists every member recorded on the disk. An unlisted member could still be
 /// running without being noticed.
 fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
-    let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
+    let Some(configuration) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
-    let unlisted: NodeSet = entered.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
+    let unlisted: NodeSet =
+        configuration.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
     if unlisted.is_empty() {
         return Ok(());
     }
@@ -138,20 +142,20 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
 fn open(path: &Path) -> Result<Directory, CommandError> {
     Directory::open_to_read(path).map_err(|error| match error {
         DirectoryError::Locked { .. } if package::is_service(Some(Path::new(package::CONFIG)), path) => {
-            let why = format!("the member still runs. Stop it first:\n  {}\n  {}", package::STOP, own_command());
-            CommandError::new(Exit::Usage, why)
+            let message = format!("the member still runs. Stop it first:\n  {}\n  {}", package::STOP, own_command());
+            CommandError::new(Exit::Usage, message)
         }
-        // The error's own advice is to format the directory.
+        // The message of these errors would suggest formatting the directory, which is the wrong step in a recovery.
         DirectoryError::Blank(_) | DirectoryError::Missing(_) => {
-            let why =
+            let message =
                 format!("{} holds no data, so it needs no seal. Name only the disks that are left", path.display());
-            CommandError::new(Exit::Usage, why)
+            CommandError::new(Exit::Usage, message)
         }
         error => CommandError::server(ServerError::Directory(error)),
     })
 }
 
-fn unreadable(path: &Path, error: JournalError) -> CommandError {
+fn unreadable_disk_error(path: &Path, error: JournalError) -> CommandError {
     CommandError::new(Exit::Disk, format!("{}: {error}", path.display()))
 }
 
@@ -171,9 +175,9 @@ fn cluster_options(global: &Global) -> String {
     let config = global.config.iter().map(|path| format!(" --config {}", path_text(path)));
     let endpoints = global.endpoints.iter().map(|endpoint| format!(" --endpoints {}", quoted(endpoint)));
     let files = ["--cacert", "--cert", "--cert-key"].into_iter().zip(global.tls.variables());
-    let given =
+    let explicit_files =
         files.filter(|(_, (variable, path))| !path.is_empty() && std::env::var_os(variable).as_ref() != Some(path));
-    let tls = given.map(|(option, (_, path))| format!(" {option} {}", path_text(Path::new(&path))));
+    let tls = explicit_files.map(|(option, (_, path))| format!(" {option} {}", path_text(Path::new(&path))));
     config.chain(endpoints).chain(tls).collect()
 }
 
@@ -190,16 +194,16 @@ struct Disks {
     /// False if every disk has lost its identity.
     is_cluster_known: bool,
     /// The member of each disk, with its directory.
-    given: Vec<(NodeId, PathBuf)>,
-    /// The directories of damaged disks, except for retired ones.
+    directories_by_member: Vec<(NodeId, PathBuf)>,
+    /// The directories of corrupted disks, except for retired ones.
     corrupted: Vec<String>,
-    /// The members as the disks know them, or else the configuration file.
+    /// The addresses of the members. Those recorded on the disks take precedence over those in the configuration file.
     members: BTreeMap<NodeId, Addresses>,
     /// Voters whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
     is_complete: bool,
-    /// Whether every disk is retired. Then their cluster may go on without them.
+    /// Whether every disk is retired. In that case, their cluster may still be running without them.
     are_retired: bool,
     /// The time of the most recent write to any of the disks.
     last_written: Option<UnixTime>,
@@ -211,17 +215,17 @@ impl Disks {
         let mut recovery = Recovery::default();
         let mut rows = Vec::new();
         let mut objects = Vec::new();
-        let mut given = Vec::new();
+        let mut directories_by_member = Vec::new();
         let mut last_written = None;
         let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
-        order.sort_by_key(|(own, _)| lacks_identity[*own]);
+        order.sort_by_key(|(position, _)| lacks_identity[*position]);
         let mut are_retired = true;
         let mut corrupted = Vec::new();
-        for (own, path) in order {
-            let genesis = directories[own].genesis(&config.configuration);
-            let mut directory = PooledSnapshots { disks: &mut directories, own };
+        for (position, path) in order {
+            let genesis = directories[position].genesis(&config.configuration);
+            let mut directory = PooledSnapshots { disks: &mut directories, own: position };
             let disk = SurvivingDisk::read(&genesis, &config.options, Store::default(), &mut directory);
             let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
@@ -241,7 +245,7 @@ impl Disks {
                 "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
                 "last": disk.last().0, "written": written_at.map(utc), "directory": path.display().to_string(),
             }));
-            given.push((disk.identity.node, path.clone()));
+            directories_by_member.push((disk.identity.node, path.clone()));
             last_written = last_written.max(written_at);
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
@@ -257,7 +261,7 @@ impl Disks {
             recovery,
             cluster,
             is_cluster_known: lacks_identity.contains(&false),
-            given,
+            directories_by_member,
             corrupted,
             members,
             missing,
@@ -289,19 +293,19 @@ impl Disks {
                 .to_owned();
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
-        let why = match member_names(self.missing).as_str() {
+        let reason = match member_names(self.missing).as_str() {
             "" => "these disks are damaged or retired".to_owned(),
             missing => format!("the original disks of {missing} were not given"),
         };
         let lost_writes = self
             .last_written
-            .map(|at| format!(". Later writes may be lost, and those after {} certainly are", utc(at)))
+            .map(|time| format!(". Later writes may be lost, and those after {} certainly are", utc(time)))
             .unwrap_or_default();
-        let advice = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
-        let corruption: String = self.corrupted.iter().map(advice).collect();
+        let hint = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
+        let corruption: String = self.corrupted.iter().map(hint).collect();
         format!(
-            "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
-             index {certain_index} is certain{lost_writes}{corruption}"
+            "acknowledged writes may be missing, because {reason}. If you can read another disk, add it\n\
+             everything up to index {certain_index} is certain{lost_writes}{corruption}"
         )
     }
 }
@@ -331,14 +335,14 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     let mut report = disks.json();
     let dead = loss.dead(&disks.members)?;
     if !is_json(global) {
-        print_beside(&target, &disks.text())?;
+        print_for_user(&target, &disks.text())?;
     }
-    // Neither a seal nor `--accept-loss` helps then, so neither is advised.
+    // Without any state, neither sealing nor `--accept-loss` would help, so fail before either is suggested.
     if disks.recovery.state().is_none() {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was written: {}", RecoveryError::NoState)));
     }
     if disks.are_retired {
-        read_retired(global, arguments, &mut disks.recovery)?;
+        execute_retired_disks(global, arguments, &mut disks.recovery)?;
     } else if !disks.is_complete {
         if !loss.accept_loss || !disks.missing.difference(dead).is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing.union(dead)));
@@ -354,29 +358,37 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
         let mut message = format!("nothing was written: {error}");
-        if let Some((_, path)) = disks.given.iter().find(|(node, _)| error == RecoveryError::NotSealed(*node)) {
+        if let Some((_, path)) =
+            disks.directories_by_member.iter().find(|(node, _)| error == RecoveryError::NotSealed(*node))
+        {
             let seal = format!("{} recover seal {}{}", quoted(&program()), path_text(path), cluster_options(global));
             message += &format!(". Seal it, and if this is a copy, also the original:\n  {seal}");
         }
         CommandError::new(Exit::NotDone, message)
     })?;
-    // The date tells the operator whether another backup is newer.
-    let origin = (disks.cluster, disks.given[0].0);
-    let time = state.service().time_of_day().filter(|it| it.is_known());
+    // The backup records the time of the recovered state, so that the operator can tell whether another backup is
+    // newer.
+    let origin = (disks.cluster, disks.directories_by_member[0].0);
+    let time = state.service().time_of_day().filter(|time| time.is_known());
     let Head { revision, index, .. } = file::write(&target, origin, time, &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
-        true => print_beside(&target, &report.to_string())?,
-        false => print_beside(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
+        true => print_for_user(&target, &report.to_string())?,
+        false => print_for_user(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
     }
     if disks.are_retired {
         notice("if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,");
     }
-    advise_restore(global, &if target.is_stream() { "FILE".to_owned() } else { path_text(to) }, &disks.given)?;
+    print_restore_commands(
+        global,
+        &if target.is_stream() { "FILE".to_owned() } else { path_text(to) },
+        &disks.directories_by_member,
+    )?;
     Ok(Exit::Ok)
 }
 
-fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> Result<(), CommandError> {
+/// Prints the commands that restore `file` on every member of the new cluster.
+fn print_restore_commands(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> Result<(), CommandError> {
     let restore = format!("{} restore {file}", quoted(&program()));
     let is_packaged = package::is_service(global.config.as_deref(), Path::new(package::DATA));
     notice(
@@ -406,8 +418,13 @@ fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> R
     Ok(())
 }
 
-/// Executes all that retired disks hold. The other members need not be dead.
-fn read_retired(global: &Global, arguments: &Build, recovery: &mut Recovery<Store>) -> Result<(), CommandError> {
+/// Executes all entries that the retired disks hold. This needs `--accept-loss` but not `--dead`, because the other
+/// members may still be running.
+fn execute_retired_disks(
+    global: &Global,
+    arguments: &Build,
+    recovery: &mut Recovery<Store>,
+) -> Result<(), CommandError> {
     if !arguments.loss.accept_loss {
         let command = build_command(global, &arguments.data, &arguments.to);
         let message = format!("nothing was written. To save what these disks hold:\n  {command} --accept-loss");
@@ -434,15 +451,15 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
 /// Fails if a member of the old cluster might still be running.
 fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result<(), CommandError> {
     for member in members::query_all(&global.cluster())? {
-        if let Some(why) = member.access_error() {
+        if let Some(reason) = member.access_error() {
             return Err(CommandError::new(
                 Exit::NotDone,
-                format!("nothing was written: a member may still run; {why}"),
+                format!("nothing was written: a member may still run; {reason}"),
             ));
         }
         let is_of_cluster = member.status().is_some_and(|status| cluster.is_none() || status.cluster == cluster);
-        // A hung member accepts connections without answering, so that counts as running too. A member without data
-        // cannot vote, and no leader is left that could give it a vote.
+        // A hung member accepts connections without responding, so that counts as running too. A member without data is
+        // harmless: it cannot vote, and no leader is left that could give it a vote.
         if is_of_cluster || member.response.is_err() && member.is_connected && !member.waits_without_data() {
             let message = format!(
                 "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \

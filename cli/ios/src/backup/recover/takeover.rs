@@ -1,4 +1,5 @@
-//! `ios recover takeover` and `ios recover resume`. Both need only the data directory.
+//! `ios recover takeover` turns a stopped member into a cluster of one, and `ios recover resume` ends a member's
+//! quarantine. Both need only the data directory.
 
 use super::{arguments::Loss, cluster_options, is_json, open, path_text};
 use crate::{
@@ -33,35 +34,37 @@ use std::{
 };
 
 pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandError> {
-    let (id, metadata) = open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|it| it.node), disk.metadata()))?;
-    // A member that takes over at the same time must find this one. A copy on another machine lacks the address.
-    let own = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
-    let address = own.and_then(|address| TcpListener::bind(address).ok()?.local_addr().ok());
+    let (id, metadata) =
+        open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|identity| identity.node), disk.metadata()))?;
+    // Listen at this member's peer address, so that another member that takes over at the same time finds this one. If
+    // the address cannot be bound, for example because the directory was copied to another machine, any port is used.
+    let peer_address = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
+    let address = peer_address.and_then(|address| TcpListener::bind(address).ok()?.local_addr().ok());
     let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
     let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
-    let refused = |error| rejection(global, data, error);
+    let to_command_error = |error| takeover_error(global, data, error);
     let takeover = match Takeover::<Store>::begin(&config(global, data, &metadata)?, vec![socket]) {
         // An earlier attempt has committed, and the member has not started since.
         Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
             return already_done(global, data, id, &metadata);
         }
-        begun => begun.map_err(refused)?,
+        result => result.map_err(to_command_error)?,
     };
-    let checked = takeover.check(loss.accept_loss.then_some(loss.dead(takeover.survivor.members())?));
-    match &checked {
+    let check_result = takeover.check(loss.accept_loss.then_some(loss.dead(takeover.survivor.members())?));
+    match &check_result {
         Err(TakeoverError::Rejected(TakeoverRejection::Alone)) => return already_done(global, data, id, &metadata),
         Ok(()) | Err(TakeoverError::Rejected(TakeoverRejection::Loss(_))) => {
             takeover.describe_loss().iter().for_each(notice)
         }
         Err(_) => {}
     }
-    checked.map_err(refused)?;
+    check_result.map_err(to_command_error)?;
     let id = takeover.survivor.handshake.node;
     let revision = takeover.survivor.handshake.revision;
     let is_complete = takeover.survivor.missing.is_none();
     let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
     let former_roles = takeover.survivor.roles_after();
-    takeover.commit(false, Store::add_ancestor).map_err(refused)?;
+    takeover.commit(false, Store::add_ancestor).map_err(to_command_error)?;
     report_owner(data);
     let text = format!(
         "{id} has taken over, as a cluster of one. The old files are in {}.old.*",
@@ -71,12 +74,13 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
     notice("as after a restore, the revision has jumped ahead, and earlier revisions cannot be read or watched");
     notice("old members go into quarantine when they reach it. A site that is only cut off goes on taking writes");
-    advise_joins(data, id, &Metadata { former_roles, ..metadata });
+    print_rejoin_commands(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)
 }
 
+/// Reports that there is nothing to do, because the member is already a cluster of one.
 fn already_done(global: &Global, data: &Path, id: Option<NodeId>, metadata: &Metadata) -> Result<Exit, CommandError> {
-    id.into_iter().for_each(|id| advise_joins(data, id, metadata));
+    id.into_iter().for_each(|id| print_rejoin_commands(data, id, metadata));
     let text = format!("nothing to do: {}. Start it as before", TakeoverRejection::Alone);
     line(if is_json(global) { json!({ "taken_over": false }).to_string() } else { text }).map(|()| Exit::Ok)
 }
@@ -90,23 +94,25 @@ fn config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerCon
     Ok(ServerConfig { options: file.options, peer_tls, ..config })
 }
 
-/// `files` is the value of [`Metadata::peer_tls`].
+/// The TLS settings for connections to the other members. `files` is the value of [`Metadata::peer_tls`]: the paths of
+/// the certificate, the key and the CA, each empty if unset.
 fn dialing_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
     let [certificate, key, ca] = files.map(|path| (!path.is_empty()).then(|| PathBuf::from(path)));
     let generated = certificate.is_none().then(auto_tls::for_peers).transpose();
     Ok(TlsSettings {
         certificate: certificate.unwrap_or("the generated certificate".into()),
         key: key.unwrap_or("the generated key".into()),
-        generated: generated.map_err(|why| CommandError::new(Exit::Error, why))?,
+        generated: generated.map_err(|message| CommandError::new(Exit::Error, message))?,
         peers: Some(PeerRules { is_anonymous: ca.is_none(), ..PeerRules::default() }),
         ca,
         ..TlsSettings::default()
     })
 }
 
-fn rejection(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
+/// Converts the error of a takeover into a command error that tells the operator what to do next.
+fn takeover_error(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
     let command = |step| format!("{} recover {step} {}", quoted(&program()), path_text(data));
-    let advice = match error {
+    let hint = match error {
         TakeoverError::Server(error) => return CommandError::server(error),
         TakeoverError::Rejected(TakeoverRejection::Loss(missing)) => {
             let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
@@ -126,22 +132,29 @@ fn rejection(global: &Global, data: &Path, error: TakeoverError) -> CommandError
         TakeoverError::Rejected(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
         TakeoverError::Tls(_) | TakeoverError::Recovery(_) => String::new(),
     };
-    CommandError::new(Exit::NotDone, format!("nothing was taken over: {error}{advice}"))
+    CommandError::new(Exit::NotDone, format!("nothing was taken over: {error}{hint}"))
 }
 
-fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, former_roles, .. }: &Metadata) {
-    let own = addresses.get(&me).cloned().unwrap_or_default();
-    let endpoint = quoted(own.client_urls.first().or(own.client.as_ref()).map_or("HOST:PORT", String::as_str));
-    let others = if addresses.len() > 1 { addresses } else { former_members }.iter().filter(|(id, _)| **id != me);
+/// Prints, for each former member, the commands that add it to the new cluster.
+fn print_rejoin_commands(
+    data: &Path,
+    own_id: NodeId,
+    Metadata { addresses, former_members, former_roles, .. }: &Metadata,
+) {
+    let own_addresses = addresses.get(&own_id).cloned().unwrap_or_default();
+    let endpoint =
+        quoted(own_addresses.client_urls.first().or(own_addresses.client.as_ref()).map_or("HOST:PORT", String::as_str));
+    let others = if addresses.len() > 1 { addresses } else { former_members }.iter().filter(|(id, _)| **id != own_id);
     let mut others = Vec::from_iter(others);
     others.sort_by_key(|(id, _)| former_roles.get(id));
     for (id, Addresses { name, peer, peer_urls, zone, .. }) in others {
         let role = former_roles.get(id);
         let ios = quoted(&program());
         let zone = if zone.is_empty() { String::new() } else { format!(" --zone {zone}") };
-        let place = role.map(|role| format!(" --role {role}")).unwrap_or_default() + &zone;
+        let placement_flags = role.map(|role| format!(" --role {role}")).unwrap_or_default() + &zone;
         let peer = quoted(peer.as_deref().unwrap_or("HOST:PORT"));
-        let reserve = format!("{ios} member reserve {} --peer {peer} --promote{place} --endpoints {endpoint}", id.0);
+        let reserve =
+            format!("{ios} member reserve {} --peer {peer} --promote{placement_flags} --endpoints {endpoint}", id.0);
         notice(match name {
             Some(name) => format!(
                 "to bring {name} back, stop it, move its directory `member` away, run this, and start it with the \
@@ -161,26 +174,28 @@ fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, f
                 "to bring {id} back, run this, and start it with an empty directory and --join {endpoint}:\n  {reserve}"
             ),
         });
-        if let Some(name) = name.as_ref().filter(|_| !place.is_empty()) {
-            let who = quoted(&role.map_or(name.clone(), |role| format!("{name}={role}")));
+        if let Some(name) = name.as_ref().filter(|_| !placement_flags.is_empty()) {
+            let member_argument = quoted(&role.map_or(name.clone(), |role| format!("{name}={role}")));
             notice(format_args!(
-                "and once it is ready:\n  {ios} member set {who}{zone} --force --endpoints {endpoint}"
+                "and once it is ready:\n  {ios} member set {member_argument}{zone} --force --endpoints {endpoint}"
             ));
         }
     }
 }
 
 pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
-    if let Some(why) = Directory::peek_identity(data).and_then(|identity| Quarantine::of_mark(identity.incarnation)) {
+    if let Some(quarantine) =
+        Directory::peek_identity(data).and_then(|identity| Quarantine::of_mark(identity.incarnation))
+    {
         return Err(CommandError::new(
             Exit::NotDone,
-            format!("this member cannot resume: {why}. `ios doctor` prints the recovery procedure"),
+            format!("this member cannot resume: {quarantine}. `ios doctor` prints the recovery procedure"),
         ));
     }
-    let lifted = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
-    line(match lifted {
-        _ if is_json(global) => json!({ "resumed": lifted.is_some() }).to_string(),
-        Some(why) => format!("this member resumes, although {why}"),
+    let lifted_quarantine = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
+    line(match lifted_quarantine {
+        _ if is_json(global) => json!({ "resumed": lifted_quarantine.is_some() }).to_string(),
+        Some(quarantine) => format!("this member resumes, although {quarantine}"),
         None => "nothing to do: this member is not in quarantine".to_owned(),
     })
     .map(|()| Exit::Ok)

@@ -1,4 +1,4 @@
-//! What `ios quorum` prints for a file.
+//! Tests of the output of `ios quorum` for planned clusters.
 
 use super::*;
 use clap::Parser;
@@ -11,31 +11,33 @@ struct Command {
     quorum: Quorum,
 }
 
-/// `members` has a word for each member, `ZONE:ROLE`. Their ids are 1, 2 and so on.
-fn plan(quorum: &str, members: &str, options: &str) -> Result<Situation, CommandError> {
-    let words = || (1..).map(NodeId).zip(members.split(' ').map(|word| word.split_once(':').unwrap()));
-    let draft = ConfigurationSpec {
-        members: words().map(|(id, _)| id).collect(),
-        roles: words().map(|(id, (_, role))| (id, role.parse().unwrap())).collect(),
+/// Describes a planned cluster. `members` lists each member as `ZONE:ROLE`, separated by spaces. Their ids are 1, 2 and
+/// so on.
+fn plan(quorum: &str, members: &str, options: &str) -> Result<ClusterSurvival, CommandError> {
+    let placements = || (1..).map(NodeId).zip(members.split(' ').map(|placement| placement.split_once(':').unwrap()));
+    let spec = ConfigurationSpec {
+        members: placements().map(|(id, _)| id).collect(),
+        roles: placements().map(|(id, (_, role))| (id, role.parse().unwrap())).collect(),
         quorum: quorum.parse().unwrap(),
         ..ConfigurationSpec::default()
     };
-    let layout = Layout::new(Configuration::new(draft).unwrap(), words().map(|(id, (zone, _))| (id, zone.to_owned())));
+    let layout =
+        Layout::new(Configuration::new(spec).unwrap(), placements().map(|(id, (zone, _))| (id, zone.to_owned())));
     let command = Command::parse_from(["quorum", "ios.toml"].into_iter().chain(options.split_whitespace()));
     plan::with_delays(layout, &Options::default(), &command.quorum)
 }
 
-fn check(situation: &Situation, expect: Expect) {
-    expect.assert_eq(&(to_lines(situation).join("\n") + "\n"));
+fn check(cluster: &ClusterSurvival, expect: Expect) {
+    expect.assert_eq(&(to_lines(cluster).join("\n") + "\n"));
 }
 
-const COPY: &str = "west:voter west:voter west:voter east:reader east:reader east:reader";
+const DISTANT_COPY: &str = "west:voter west:voter west:voter east:reader east:reader east:reader";
 
 #[test]
 fn a_distant_copy_costs_nothing_and_is_behind() {
-    let mut situation = plan("majority", COPY, "--round-trip east/west=60ms --sync 2ms,east=10ms").unwrap();
+    let mut cluster = plan("majority", DISTANT_COPY, "--round-trip east/west=60ms --sync 2ms,east=10ms").unwrap();
     check(
-        &situation,
+        &cluster,
         expect![[r#"
             lose any 1 member              goes on
             lose 2 members, such as n1 n2  stops; a takeover loses the last writes
@@ -44,11 +46,11 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
             a write takes 2.2 ms in west, 62 ms in east
         "#]],
     );
-    assert_eq!(to_json(&situation)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
-    situation.lags = (4..7).map(|id| (NodeId(id), Nanos::secs(id.into()))).collect();
-    situation.down.insert(NodeId(3), "it does not answer");
+    assert_eq!(to_json(&cluster)["writes"][0]["takes_ns"], json!({ "west": 2_200_000, "east": 62_200_000 }));
+    cluster.lags = (4..7).map(|id| (NodeId(id), Nanos::secs(id.into()))).collect();
+    cluster.down.insert(NodeId(3), "it does not answer");
     check(
-        &situation,
+        &cluster,
         expect![[r#"
             n3 counts as lost: it does not answer
             lose 1 more member, such as n1  stops; a takeover loses the last writes
@@ -60,7 +62,7 @@ fn a_distant_copy_costs_nothing_and_is_behind() {
 }
 
 #[test]
-fn each_fate_has_its_words() {
+fn each_effect_of_a_failure_is_described() {
     let pairs = "a:preferred b:voter c:voter d:voter";
     let far = "--round-trip a/b=10ms,c/d=10ms,a/c=80ms,a/d=80ms,b/c=80ms,b/d=80ms";
     check(
@@ -98,15 +100,19 @@ fn each_fate_has_its_words() {
 
 #[test]
 fn delays_must_fit_the_zones() {
-    for (members, options, words) in [
-        (COPY, "--sync 1ms", "add --round-trip west/east=TIME"),
-        (COPY, "--scenario", "add --round-trip west/east=TIME"),
-        (COPY, "--round-trip east/wets=1ms", "\"east/wets\" does not name two zones; the zones are: east, west"),
-        (COPY, "--round-trip east/west=1ms --sync north=1ms", "\"north\" does not name a zone"),
+    for (members, options, expected) in [
+        (DISTANT_COPY, "--sync 1ms", "add --round-trip west/east=TIME"),
+        (DISTANT_COPY, "--scenario", "add --round-trip west/east=TIME"),
+        (
+            DISTANT_COPY,
+            "--round-trip east/wets=1ms",
+            "\"east/wets\" does not name two zones; the zones are: east, west",
+        ),
+        (DISTANT_COPY, "--round-trip east/west=1ms --sync north=1ms", "\"north\" does not name a zone"),
         ("a:voter :voter", "--sync 1ms", "n2 has no zone"),
     ] {
         let error = plan("majority", members, options).err().unwrap();
-        assert!(error.exit == Exit::Usage && error.message.contains(words), "{options}: {error}");
+        assert!(error.exit == Exit::Usage && error.message.contains(expected), "{options}: {error}");
     }
 }
 
@@ -122,10 +128,10 @@ fn a_rehearsal_loses_each_zone_in_turn() {
 
 #[test]
 fn a_rehearsal_numbers_the_members_from_zero_and_has_the_same_leader() {
-    let mut situation = plan("explicit:q2=1+3/q1=3", ":voter :voter :voter", "--scenario").unwrap();
-    situation.leader = Some(NodeId(3));
-    let text = scenario::text(&situation).unwrap();
-    for words in ["quorum=explicit:q2=0+2/q1=2 ", "zone-n3=n2,c2", "transfer leader n2"] {
-        assert!(text.contains(words), "{text}");
+    let mut cluster = plan("explicit:q2=1+3/q1=3", ":voter :voter :voter", "--scenario").unwrap();
+    cluster.leader = Some(NodeId(3));
+    let text = scenario::text(&cluster).unwrap();
+    for expected in ["quorum=explicit:q2=0+2/q1=2 ", "zone-n3=n2,c2", "transfer leader n2"] {
+        assert!(text.contains(expected), "{text}");
     }
 }

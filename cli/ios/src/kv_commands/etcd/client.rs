@@ -57,8 +57,8 @@ pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
         (true, None) => {
-            let why = "an https:// address needs --etcd-cacert, with the CA certificate of etcd";
-            return Err(CommandError::new(Exit::Usage, why));
+            let message = "an https:// address needs --etcd-cacert, with the CA certificate of etcd";
+            return Err(CommandError::new(Exit::Usage, message));
         }
         (false, Some(_)) => {
             return Err(CommandError::new(Exit::Usage, "--etcd-cacert requires an address that begins with https://"));
@@ -229,7 +229,7 @@ impl EtcdClient {
         self.await_reply(call)
     }
 
-    /// Opens a call and sends one message on it. The header `hasleader` makes an etcd member refuse the call if that
+    /// Opens a call and sends one message on it. The header `hasleader` makes an etcd member reject the call if that
     /// member knows no leader.
     fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {

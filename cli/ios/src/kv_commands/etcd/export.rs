@@ -40,9 +40,9 @@ pub fn export(
     let to_error = |error| CopyError::from(error).into_command_error();
     let mut etcd = connector(global, url, etcd_options)?().map_err(CopyError::into_command_error)?;
     if !replace && !etcd.page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
-        let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
+        let message = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";
-        return Err(CommandError::new(Exit::NotDone, why));
+        return Err(CommandError::new(Exit::NotDone, message));
     }
     let mut export = Export { store, etcd };
     let Comparison { revision, keys, .. } = export.copy().map_err(|error| {
@@ -128,9 +128,9 @@ impl Export<'_> {
                 }
             }
             let lease_of = |put: &PutRequest| LeaseId(put.lease.cast_unsigned());
-            let ended_leases =
+            let expired_leases =
                 self.grant(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
-            puts.retain(|put| !ended_leases.contains(&lease_of(put)));
+            puts.retain(|put| !expired_leases.contains(&lease_of(put)));
             has_changed |= !puts.is_empty();
             for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
                 result.map_err(|error| {
@@ -167,22 +167,22 @@ impl Export<'_> {
         }
     }
 
-    /// Creates these leases in etcd with the same ids, unless they already exist there. Returns the leases that have
-    /// ended in Ios.
+    /// Creates these leases in etcd with the same ids, unless they already exist there. Returns the leases that no
+    /// longer exist in Ios.
     fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
         let mut grants = Vec::new();
-        let mut ended = BTreeSet::new();
+        let mut expired = BTreeSet::new();
         for lease in leases {
             match ttl_of(self.store, lease).map_err(CopyError::Fatal)? {
                 Some(ttl) => {
                     let ttl = ttl.0.div_ceil(1_000_000_000).cast_signed();
                     grants.push(LeaseGrantRequest { id: lease.0.cast_signed(), ttl });
                 }
-                None => drop(ended.insert(lease)),
+                None => drop(expired.insert(lease)),
             }
         }
         let results = self.etcd.call_all("/etcdserverpb.Lease/LeaseGrant", &grants)?;
         let mut errors = results.into_iter().filter_map(Result::err);
-        errors.find(|error| !error.is_duplicate_lease()).map_or(Ok(ended), |error| Err(error.into()))
+        errors.find(|error| !error.is_duplicate_lease()).map_or(Ok(expired), |error| Err(error.into()))
     }
 }

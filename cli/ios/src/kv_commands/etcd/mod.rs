@@ -93,8 +93,8 @@ impl From<CallError> for CopyError {
         match error {
             _ if error.is_compacted() => CopyError::Stale,
             _ if error.is_denial() => {
-                let why = format!("etcd: {error}; log in with --etcd-user, as a user with the role root");
-                CopyError::Fatal(CommandError::new(Exit::NotDone, why))
+                let message = format!("etcd: {error}; log in with --etcd-user, as a user with the role root");
+                CopyError::Fatal(CommandError::new(Exit::NotDone, message))
             }
             _ => CopyError::Unreachable(CommandError::new(Exit::Unreachable, format!("etcd: {error}"))),
         }
@@ -156,7 +156,7 @@ fn connector(
         let mut etcd = EtcdClient::connect(url, &tls, global.timeout)?;
         match login.as_ref().map(|login| etcd.call("/etcdserverpb.Auth/Authenticate", login)) {
             Some(Ok(AuthenticateResponse { token, .. })) => etcd.set_token(token),
-            // The precondition is that authentication is on.
+            // etcd responds with `FailedPrecondition` if authentication is off. Then no login is needed.
             Some(Err(error)) if error.code != Code::FailedPrecondition => return Err(error.into()),
             _ => {}
         }
@@ -174,19 +174,19 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
     let mut import = Import { store, source, leases, refresh_at, revision, users: users::Users::default() };
     import.begin(replace).map_err(CopyError::into_command_error)?;
     let with_hint = |error: CommandError| {
-        let why = format!("{error}; to resume, repeat the command with --replace");
-        CommandError { message: why, ..error }
+        let message = format!("{error}; to resume, repeat the command with --replace");
+        CommandError { message, ..error }
     };
-    let copied = import.copy_with_retries().map_err(|error| with_hint(error.into_command_error()))?;
+    let summary = import.copy_with_retries().map_err(|error| with_hint(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
-    let CopySummary { keys, revision, .. } = copied;
+    let CopySummary { keys, revision, .. } = summary;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
     notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
-    let mut last_copy = Ok(copied);
+    let mut last_copy = Ok(summary);
     let mut last_error = String::new();
     while !is_interrupted.load(Ordering::Relaxed) {
-        let followed = last_copy.and_then(|copied| import.follow(copied.revision, &is_interrupted));
-        match followed {
+        let result = last_copy.and_then(|summary| import.follow(summary.revision, &is_interrupted));
+        match result {
             Ok(()) => break,
             Err(CopyError::Stale) => {}
             Err(CopyError::Fatal(error)) => return Err(with_hint(error)),
@@ -204,10 +204,10 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
         }
         last_copy = import.copy();
     }
-    // The token may have expired, and the watch is no longer read.
+    // Reconnect, because the token may have expired, and because the old connection has a watch that is no longer read.
     import.source = connect().map_err(|error| with_hint(error.into_command_error()))?;
-    let copied = import.finish(global.login.name()).map_err(|error| with_hint(error.into_command_error()))?;
-    print(global, &copied, &import)?;
+    let summary = import.finish(global.login.name()).map_err(|error| with_hint(error.into_command_error()))?;
+    print(global, &summary, &import)?;
     Ok(Exit::Ok)
 }
 
@@ -215,15 +215,15 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
 fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
-        let registered = flag::register_conditional_default(signal, is_interrupted.clone());
-        let registered = registered.and_then(|_| flag::register(signal, is_interrupted.clone()));
-        registered.map_err(|error| CommandError::system("handle signals", error))?;
+        let result = flag::register_conditional_default(signal, is_interrupted.clone());
+        let result = result.and_then(|_| flag::register(signal, is_interrupted.clone()));
+        result.map_err(|error| CommandError::system("handle signals", error))?;
     }
     Ok(is_interrupted)
 }
 
-fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
-    let CopySummary { revision, keys, .. } = copied;
+fn print(global: &Global, summary: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
+    let CopySummary { revision, keys, .. } = summary;
     let leases = import.leases.len();
     let ios_revision = import.revision;
     let Access { is_enabled, users, roles } = &import.users.access;
@@ -255,19 +255,19 @@ impl Import<'_> {
     fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
         let keys = self.store.range("").count()?;
         if keys > 0 && !replace {
-            let why = format!(
+            let message = format!(
                 "nothing was written: Ios has {keys} keys; to import anyway and delete the keys that etcd \
                  does not have, add --replace"
             );
-            return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
+            return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)));
         }
         self.users.refresh(&mut self.source)?;
-        if self.users.access.is_enabled && !users::is_protected(self.store)? {
+        if self.users.access.is_enabled && !users::is_auth_enabled(self.store)? {
             notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
-        // This revision might be compacted already.
+        // A rejection is ignored, because this revision might be compacted already.
         ignore_rejection(self.store.compact(revision))
     }
 
@@ -276,7 +276,7 @@ impl Import<'_> {
         for _ in 1..COMPARISONS_MAX {
             match self.copy() {
                 Err(CopyError::Stale) => {}
-                copied => return copied,
+                result => return result,
             }
         }
         self.copy()
@@ -285,7 +285,7 @@ impl Import<'_> {
     /// Makes Ios equal to etcd as it is now.
     fn copy(&mut self) -> Result<CopySummary, CopyError> {
         let revision = self.source.revision()?;
-        let mut copied = CopySummary { revision, keys: 0, changed_keys: 0 };
+        let mut summary = CopySummary { revision, keys: 0, changed_keys: 0 };
         let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
         let mut from = FIRST_KEY;
         let mut more = true;
@@ -302,18 +302,18 @@ impl Import<'_> {
             let end = next_in_ios.or(fetched_end);
             let mut changes = Changes::new();
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
-                copied.keys += 1;
+                summary.keys += 1;
                 let state = state_of(&entry);
                 if in_ios.remove(&entry.key) != Some(state.clone()) {
                     changes.insert(entry.key, state);
                 }
             }
             changes.extend(in_ios.into_keys().map(|key| (key, None)));
-            copied.changed_keys += changes.len() as u64;
+            summary.changed_keys += changes.len() as u64;
             self.write(&changes, BATCH_BYTES)?;
             match end {
                 Some(end) => from = end,
-                None => return Ok(copied),
+                None => return Ok(summary),
             }
         }
     }
@@ -349,7 +349,7 @@ impl Import<'_> {
         let mut changes = Changes::new();
         let mut bytes = 0;
         let request_bytes = Limits::default().request_bytes_max;
-        for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
+        for revision_events in events.chunk_by(|event, next| revision_of(event) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let revision_bytes: usize =
                 entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
@@ -396,7 +396,7 @@ impl Import<'_> {
     fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
         let batch = Bytes::from(batch);
         loop {
-            return match self.store.send(batch.clone()).and_then(|answer| answer.outcomes().map(drop)) {
+            return match self.store.send(batch.clone()).and_then(|response| response.outcomes().map(drop)) {
                 Err(error @ StoreError::NotDone(WhyNotDone::Refused(Rejection::TooLarge { .. }))) => {
                     Err(too_large(&batch, &error))
                 }
@@ -416,8 +416,8 @@ impl Import<'_> {
 
     // ---- Leases.
 
-    /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has ended in etcd no longer
-    /// has keys, so the import just lets it expire in Ios.
+    /// Keeps every lease of etcd alive in Ios, by granting or refreshing it. A lease that has expired or was revoked in
+    /// etcd no longer has keys, so the import just lets it expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());
@@ -428,10 +428,10 @@ impl Import<'_> {
         let lease_ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for chunk in lease_ids.chunks(REFRESH_BATCH_LEASES) {
             let ttls = self.store.refresh_all(chunk)?;
-            let ended: Vec<LeaseId> =
+            let expired: Vec<LeaseId> =
                 chunk.iter().zip(ttls).filter(|(_, ttl)| ttl.is_none()).map(|(lease, _)| *lease).collect();
-            if !ended.is_empty() {
-                ended.iter().for_each(|lease| _ = self.leases.remove(lease));
+            if !expired.is_empty() {
+                expired.iter().for_each(|lease| _ = self.leases.remove(lease));
                 return Err(CopyError::Stale);
             }
         }
@@ -455,7 +455,7 @@ impl Import<'_> {
         }
         let ttls = self.source.ttls(&leases)?;
         let grants = ttls.iter().map(|(lease, ttl)| Operation::Grant { lease: *lease, ttl: *ttl }.into());
-        // Refusals are ignored: they mean that an interrupted import has already created the lease.
+        // Rejections are ignored: they mean that an interrupted import has already created the lease.
         self.store.execute_all(grants.collect()).into_iter().try_for_each(ignore_rejection)?;
         self.leases.extend(ttls);
         self.schedule_refresh();
@@ -465,31 +465,31 @@ impl Import<'_> {
     // ---- Cutover.
 
     /// Copies repeatedly, until a full comparison finds no difference and etcd has received no writes in the meantime.
-    /// Users come last, because the import may have no rights afterwards.
+    /// Users are copied last, because the import may lose its permissions once they are in force.
     fn finish(&mut self, login: Option<&str>) -> Result<CopySummary, CopyError> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
-                Ok(Some(equal)) => {
+                Ok(Some(summary)) => {
                     for request in self.users.requests(self.store, login)? {
                         self.sync_leases()?;
                         users::send_request(self.store, &request)?;
                     }
-                    return Ok(equal);
+                    return Ok(summary);
                 }
                 Ok(None) | Err(CopyError::Stale) => {}
                 Err(error) => return Err(error),
             }
         }
-        let why = "not safe to switch: programs still write to etcd";
-        Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)))
+        let message = "not safe to switch: programs still write to etcd";
+        Err(CopyError::Fatal(CommandError::new(Exit::NotDone, message)))
     }
 
     /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd received
     /// a write during the comparison or the [`QUIET_PERIOD`] after it.
     fn compare(&mut self) -> Result<Option<CopySummary>, CopyError> {
         self.users.refresh(&mut self.source)?;
-        let copied = self.copy()?;
-        if copied.changed_keys > 0 {
+        let summary = self.copy()?;
+        if summary.changed_keys > 0 {
             return Ok(None);
         }
         let end = self.source.now() + QUIET_PERIOD;
@@ -499,8 +499,8 @@ impl Import<'_> {
         }
         self.refresh_at = Time::ZERO;
         self.sync_leases()?;
-        let is_same = self.source.revision()? == copied.revision && !self.users.have_changed(&mut self.source)?;
-        Ok(is_same.then_some(copied))
+        let is_same = self.source.revision()? == summary.revision && !self.users.have_changed(&mut self.source)?;
+        Ok(is_same.then_some(summary))
     }
 }
 
@@ -524,8 +524,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |entry| entry.mod_revision)
 }
 
-/// The error for a batch that the member refuses as too large. The message names the key of the largest key-value
-/// pair.
+/// The error for a batch that the member rejects as too large. The message names the key of the largest key-value pair.
 fn too_large(batch: &[u8], rejection: &StoreError) -> CopyError {
     let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
         Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),
@@ -533,8 +532,8 @@ fn too_large(batch: &[u8], rejection: &StoreError) -> CopyError {
         _ => (&[][..], 0),
     });
     let (key, _) = pairs.max_by_key(|(key, value_bytes)| key.len() + value_bytes).unwrap_or_default();
-    let why = format!("{:?} cannot be copied: {rejection}; raise `max_request_bytes`", short_name(key));
-    CopyError::Fatal(CommandError::new(Exit::NotDone, why))
+    let message = format!("{:?} cannot be copied: {rejection}; raise `max_request_bytes`", short_name(key));
+    CopyError::Fatal(CommandError::new(Exit::NotDone, message))
 }
 
 fn short_name(key: &[u8]) -> String {
@@ -549,12 +548,12 @@ fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
         return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }
     let text = short_name(key);
-    let why = format!(
+    let message = format!(
         "{text:?} cannot be copied: the key has {} bytes and its value has {value_bytes} bytes, but the limits are \
          {} bytes for a key and {} bytes for a value",
         key.len(),
         limits.key_bytes_max,
         limits.value_bytes_max
     );
-    Err(CommandError::new(Exit::NotDone, why))
+    Err(CommandError::new(Exit::NotDone, message))
 }

@@ -1,4 +1,5 @@
-//! Copies the users and roles of etcd. Only a snapshot has the hashes of their passwords.
+//! Copies the users and roles of etcd. They are read from a snapshot, because etcd's API does not reveal password
+//! hashes.
 
 use super::{CopyError, EtcdClient};
 use crate::{
@@ -21,7 +22,8 @@ pub struct Users {
     version: Option<(bool, u64)>,
 }
 
-/// A value that changes with every user and role. etcd 3.4 has none.
+/// Whether authentication is enabled, and etcd's auth revision, which changes whenever a user or a role does. Returns
+/// `None` for etcd 3.4, which does not report it.
 fn version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
     match etcd.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()) {
         Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
@@ -46,8 +48,8 @@ impl Users {
         Ok(())
     }
 
-    /// The requests that give Ios these users and roles. The last one may end the rights of the import, which is logged
-    /// in to Ios as `login`.
+    /// The requests that give Ios these users and roles. The import is logged in to Ios as `login`. That user comes
+    /// last, because the final requests may take away the import's own permissions.
     pub fn requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
         let Access { is_enabled, users, roles } = &self.access;
         let old_users = names(store, AuthRequest::Users)?;
@@ -75,8 +77,8 @@ impl Users {
             let password = account.password_hash.as_deref();
             if exists {
                 let old = names(store, AuthRequest::ShowUser { name: user })?;
-                let lost = old.iter().filter(|role| !account.roles.contains(role));
-                lost.for_each(|role| push(AuthRequest::RevokeRole { user, role }));
+                let revoked_roles = old.iter().filter(|role| !account.roles.contains(role));
+                revoked_roles.for_each(|role| push(AuthRequest::RevokeRole { user, role }));
             } else {
                 push(AuthRequest::AddUser { name: user, password });
             }
@@ -85,7 +87,7 @@ impl Users {
                 push(AuthRequest::SetPassword { name: user, password });
             }
         }
-        match (is_enabled, is_protected(store)?) {
+        match (is_enabled, is_auth_enabled(store)?) {
             (true, false) => push(AuthRequest::Enable),
             (false, true) => notice("warning: unlike etcd, Ios has authentication on, so programs have to log in"),
             _ => {}
@@ -109,7 +111,7 @@ fn download(etcd: &mut EtcdClient) -> Result<Access, CopyError> {
     access.map_err(|error| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("the snapshot of etcd {error}"))))
 }
 
-pub fn is_protected(store: &Store) -> Result<bool, CopyError> {
+pub fn is_auth_enabled(store: &Store) -> Result<bool, CopyError> {
     Ok(matches!(send_request(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
 }
 
@@ -122,5 +124,6 @@ fn names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyErr
 
 pub fn send_request(store: &Store, request: &[u8]) -> Result<AuthReply, CopyError> {
     let reply = AuthReply::from_reply(&store.send(request.to_vec())?.reply).ok_or(StoreError::UnexpectedReply)?;
-    reply.map_err(|why| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("users cannot be copied: {why}"))))
+    reply
+        .map_err(|error| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("users cannot be copied: {error}"))))
 }

@@ -54,7 +54,7 @@ pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, Co
     confirm_and_apply(store, global, options, plan).map(|exit| if is_partial { Exit::False } else { exit })
 }
 
-/// Also returns whether a compaction has removed a part of the operation.
+/// Builds the plan for `ios undo`. Also returns whether a compaction has removed a part of the operation.
 fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Result<(Spool, bool), CommandError> {
     let scope =
         |first, last| Scope { first, last, deletions_only: undo.deleted, with_leases: undo.options.with_leases };
@@ -64,10 +64,10 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
         Some(Revisions::Range(first, last)) => return Ok((plan_range(first, last)?, false)),
         Some(Revisions::Operation(revision)) => revision,
         None => {
-            let why =
+            let message =
                 "not done: the history has no change by you; choose one from `ios history`, and run: ios undo REVISION";
             let past = operations::last_own_change(store, global, keys).map_err(not_done)?;
-            let past = past.ok_or_else(|| CommandError::new(Exit::NotDone, why))?;
+            let past = past.ok_or_else(|| CommandError::new(Exit::NotDone, message))?;
             let revision = past.change.revision;
             let author = OperationId::of(&past).author;
             let time = time_text(&past);
@@ -79,15 +79,17 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
     let plan = match stretches[..] {
         [] => plan_range(revision, revision)?,
         [Stretch { first, last, .. }] => plan_range(first, last)?,
-        // Separate plans would restore a value from the middle of the operation.
-        [Stretch { first, .. }, .., Stretch { last, .. }] if stretches.iter().any(|it| it.is_overwritten) => {
-            let why = format!(
+        // A key was changed in two stretches. With a separate plan for each stretch, it would be restored to a value
+        // from the middle of the operation.
+        [Stretch { first, .. }, .., Stretch { last, .. }] if stretches.iter().any(|stretch| stretch.is_overwritten) => {
+            let message = format!(
                 "not done: this operation changed a key twice, and others wrote in between. To take back their \
                  changes too, give the revisions {first}..{last}; --prefix or --key narrows that"
             );
-            return Err(CommandError::new(Exit::NotDone, why));
+            return Err(CommandError::new(Exit::NotDone, message));
         }
-        // A plan visits all keys in its range, so each stretch gets a narrow one.
+        // Planning visits all keys in the given range, so each stretch is planned only for the range of keys that it
+        // changed.
         _ => stretches.iter().try_fold(
             Spool::default(),
             |plan, Stretch { first, last, keys: [lowest, highest], .. }| {
@@ -131,8 +133,8 @@ fn revert_from(
         None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)), Spool::default())?,
     };
     if let PointInTime::Time(time) | PointInTime::Completed(time) | PointInTime::Age(time) = to {
-        // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
-        // one after the mistake that is being reverted.
+        // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later time, perhaps one
+        // after the mistake that is being reverted.
         notice(format_args!("to repeat or continue this revert, use --to {time}"));
     }
     confirm_and_apply(store, global, options, plan)
@@ -141,8 +143,8 @@ fn revert_from(
 /// Extends `plan` from the cluster's own history.
 fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Result<Spool, CommandError> {
     while let Some(request) = planner.request() {
-        let answer = read(store, &request, &plan)?;
-        plan.push(planner.on_reply(answer.revision, &answer.reply).map_err(|error| match error {
+        let response = read(store, &request, &plan)?;
+        plan.push(planner.on_reply(response.revision, &response.reply).map_err(|error| match error {
             ReplyError::Rejected(ExecutionError::Compacted(oldest)) => CommandError::new(
                 Exit::NotDone,
                 format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP}"),
@@ -157,8 +159,8 @@ fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Re
 fn plan_from_source(cluster: &Store, source: &Store, mut merge: Merge) -> Result<Spool, CommandError> {
     let mut plan = Spool::default();
     while let Some((side, request)) = merge.request() {
-        let answer = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
-        plan.push(merge.on_reply(answer.revision, &answer.reply)?)?;
+        let response = read(if side == Side::Source { source } else { cluster }, &request, &plan)?;
+        plan.push(merge.on_reply(response.revision, &response.reply)?)?;
     }
     Ok(plan)
 }
@@ -211,9 +213,9 @@ fn confirm() -> Result<(), CommandError> {
         return Err(CommandError::new(Exit::NotDone, "not done: add --yes to write this without being asked"));
     }
     notice("Write this? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(|error| CommandError::system("read the answer", error))?;
-    match &*answer.trim().to_lowercase() {
+    let mut input = String::new();
+    io::stdin().read_line(&mut input).map_err(|error| CommandError::system("read the answer", error))?;
+    match &*input.trim().to_lowercase() {
         "y" | "yes" => Ok(()),
         _ => Err(CommandError::new(Exit::NotDone, "not done")),
     }

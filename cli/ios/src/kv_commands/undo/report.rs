@@ -90,13 +90,14 @@ impl Report {
         progress.suspend(|| data(lines.as_bytes()))
     }
 
+    /// Converts an error that has interrupted the writing into one that tells the user how to continue.
     pub fn interrupted(&self, error: CommandError) -> CommandError {
         // `Exit::NotDone` would be wrong, because an earlier request of this undo may have written keys.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        let why = format!(
+        let message = format!(
             "{error}. Some keys may have been written; for the others, run it again with the same revision or time"
         );
-        CommandError::new(exit, why)
+        CommandError::new(exit, message)
     }
 
     pub fn end(self) -> Result<Exit, CommandError> {
@@ -106,11 +107,11 @@ impl Report {
         if self.is_json {
             line(json!({
                 "dry_run": self.is_dry_run, "restored": restored, "deleted": deleted, "conflicts": conflicts,
-                "leased": leased, "too_large": too_large, "revision": self.revision.map(|it| it.0),
+                "leased": leased, "too_large": too_large, "revision": self.revision.map(|revision| revision.0),
             }))?;
         } else if self.progress.is_some() {
-            let at = self.revision.map_or(String::new(), |revision| format!("; now at revision {revision}"));
-            line(format_args!("{restored} restored, {deleted} deleted, {left_alone} left alone{at}"))?;
+            let revision_text = self.revision.map_or(String::new(), |revision| format!("; now at revision {revision}"));
+            line(format_args!("{restored} restored, {deleted} deleted, {left_alone} left alone{revision_text}"))?;
         }
         Ok(if left_alone > 0 { Exit::False } else { Exit::Ok })
     }
@@ -124,7 +125,7 @@ impl Report {
             return format!("{}\n", Value::Object(object));
         }
         match action.obstacle() {
-            Some(why) => format!("leave    {}: {why}\n", cell(key)),
+            Some(obstacle) => format!("leave    {}: {obstacle}\n", cell(key)),
             None => format!("{:<8} {}: {} -> {}\n", action.name(), cell(key), excerpt(replaced), excerpt(wanted)),
         }
     }

@@ -1,4 +1,5 @@
-//! Runs a survey: connects to the first member that answers, which then asks all other members about a topic.
+//! Runs a cluster-wide query: connects to the first member that responds, which then queries all other members about a
+//! topic.
 
 use crate::{
     connection::endpoints,
@@ -25,7 +26,7 @@ pub struct ClusterQueryClient {
     cluster: ClusterId,
     /// The given addresses, and those that members have reported.
     endpoints: Vec<String>,
-    /// The connection stays open between surveys, so that `ios top` does not log in again for each redraw.
+    /// The connection stays open between queries, so that `ios top` does not log in again for each redraw.
     connection: Option<(String, DirectConnection)>,
     timeout: Nanos,
 }
@@ -44,7 +45,7 @@ impl ClusterQueryClient {
         let connect = move |endpoint: &str| DirectConnection::to_member(cluster, &at(endpoint), timeout);
         let open = self.connection.take().map(|(endpoint, connection)| (endpoint, Ok(connection)));
         for (endpoint, connection) in open.into_iter().chain(Race::new(self.endpoints.clone(), connect)) {
-            match connection.and_then(|mut connection| Ok((self.ask_on(&mut connection, topic)?, connection))) {
+            match connection.and_then(|mut connection| Ok((self.query_over(&mut connection, topic)?, connection))) {
                 Ok((ClientResponse::ClusterQuery { payload, .. }, connection)) => {
                     self.connection = Some((endpoint, connection));
                     return R::decode(payload).map_err(|error| CommandError::system("read the answer", error));
@@ -59,7 +60,9 @@ impl ClusterQueryClient {
         Err(no_member(errors))
     }
 
-    fn ask_on(&mut self, connection: &mut DirectConnection, topic: Topic) -> Result<ClientResponse, MemberError> {
+    /// Sends the query over `connection`. First learns the addresses of all members, so that a later query can use
+    /// another member if this one fails.
+    fn query_over(&mut self, connection: &mut DirectConnection, topic: Topic) -> Result<ClientResponse, MemberError> {
         connection.set_timeout(self.timeout);
         if let ClientResponse::Members { mut members, .. } =
             connection.send_request(&ClientRequest::new(0, Body::Members))?
@@ -71,11 +74,11 @@ impl ClusterQueryClient {
     }
 }
 
-fn no_member(why: impl Into<Unreachable>) -> CommandError {
-    CommandError::unreachable("no member answers; ", why)
+fn no_member(errors: impl Into<Unreachable>) -> CommandError {
+    CommandError::unreachable("no member answers; ", errors)
 }
 
-/// The notice about a member whose clients are missing from the survey's result.
+/// The notice about a member whose clients are missing from the query's result.
 pub fn describe_missing(MissingMember { name, reason }: &MissingMember) -> String {
     format!("the clients of {name} are missing: {reason}; see `ios doctor`")
 }

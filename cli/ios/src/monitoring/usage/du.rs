@@ -54,8 +54,8 @@ impl Sums {
         let mut next = Some(Vec::new());
         while let Some(cursor) = next {
             let query = SizeQuery { prefix, measure, cursor: &cursor, limit: u32::MAX };
-            let answer = store.send(encode_list(&[Operation::Sizes(query)]))?;
-            let OperationReply::Sizes(page) = answer.outcome()? else {
+            let response = store.send(encode_list(&[Operation::Sizes(query)]))?;
+            let OperationReply::Sizes(page) = response.outcome()? else {
                 return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
             };
             for row in page.rows.items() {

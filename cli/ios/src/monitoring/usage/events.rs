@@ -5,7 +5,7 @@ use super::{
     is_json,
 };
 use crate::{
-    connection::point_in_time::{PointInTime, count_ages_by_cluster, local_text},
+    connection::point_in_time::{PointInTime, local_text, resolve_ages_by_cluster_clock},
     exit::{CommandError, Exit},
     options::Global,
     process::output::{columns, data, is_unprintable, line, notice},
@@ -25,8 +25,8 @@ pub fn run(
     limit: Option<usize>,
 ) -> Result<Exit, CommandError> {
     period.into_iter().flatten().for_each(PointInTime::announce);
-    count_ages_by_cluster(global, period.each_mut().map(Option::as_mut))?;
-    let [from, to] = period.map(|moment| match moment.map(Until::from) {
+    resolve_ages_by_cluster_clock(global, period.each_mut().map(Option::as_mut))?;
+    let [from, to] = period.map(|point| match point.map(Until::from) {
         None => Ok(None),
         Some(Until::Time(time)) => Ok(Some(time.0)),
         Some(_) => Err(CommandError::new(Exit::Usage, "events have no revisions; give an age such as 15m, or a time")),
@@ -34,11 +34,13 @@ pub fn run(
     let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
     let EventsResponse { mut events, missing } = ClusterQueryClient::new(global)?.send_request(Topic::Events)?;
     if only_errors {
-        let mut open = BTreeSet::new();
+        // Keep each error, and the first `ok` event of the same member and kind after it, which shows when it was
+        // resolved.
+        let mut open_errors = BTreeSet::new();
         events.retain(|MemberEvent { member, kind, level, .. }| {
-            let subject = (member.clone(), kind.clone());
-            open.extend((level == "error").then(|| subject.clone()));
-            level == "error" || level == "ok" && open.remove(&subject)
+            let problem = (member.clone(), kind.clone());
+            open_errors.extend((level == "error").then(|| problem.clone()));
+            level == "error" || level == "ok" && open_errors.remove(&problem)
         });
     }
     events.retain(|event| times.contains(&event.time_ms));
@@ -59,7 +61,7 @@ pub fn run(
 }
 
 fn row(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Vec<String> {
-    [&local_text(UnixTime(*time_ms)), member, level, kind, text].map(|it| it.replace(is_unprintable, "?")).into()
+    [&local_text(UnixTime(*time_ms)), member, level, kind, text].map(|cell| cell.replace(is_unprintable, "?")).into()
 }
 
 fn to_json(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Value {

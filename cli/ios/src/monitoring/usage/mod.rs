@@ -1,5 +1,5 @@
-//! `ios top`, `ios clients` and `ios du`: which clients use the cluster, and which keys take up its space.
-//! `ios events` asks all members in the same way.
+//! `ios top`, `ios clients` and `ios du`: which clients use the cluster, and which keys take up its space. `ios events`
+//! is here too, because it uses the same kind of cluster-wide query as `ios top`.
 
 mod clients;
 mod du;

@@ -24,11 +24,11 @@ const RESERVED_LINES: usize = 8;
 /// Keeps redrawing the tables if `interval` is set, stdout is a terminal and the format is not JSON. Otherwise prints
 /// once.
 pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<Exit, CommandError> {
-    let mut surveyor = ClusterQueryClient::new(global)?;
-    let top: TopResponse = surveyor.send_request(Topic::Top)?;
+    let mut client = ClusterQueryClient::new(global)?;
+    let top: TopResponse = client.send_request(Topic::Top)?;
     match interval.filter(|_| terminal_size().is_some()) {
         _ if is_json(global) => line(to_json(&top, rows_max))?,
-        Some(interval) => return keep_redrawing(surveyor, top, interval, rows_max),
+        Some(interval) => return keep_redrawing(client, top, interval, rows_max),
         None => data(tables(&top, rows_max).as_bytes())?,
     }
     Ok(report_missing(&top.missing))
@@ -36,15 +36,15 @@ pub fn run(global: &Global, interval: Option<Nanos>, rows_max: usize) -> Result<
 
 #[expect(clippy::disallowed_methods, reason = "the command has nothing else to wait for")]
 fn keep_redrawing(
-    mut surveyor: ClusterQueryClient,
+    mut client: ClusterQueryClient,
     first: TopResponse,
     interval: Nanos,
     rows_max: usize,
 ) -> Result<Exit, CommandError> {
     signals::exit_on_stop()?;
-    let mut answer = Ok(first);
+    let mut response = Ok(first);
     loop {
-        let text = match answer {
+        let text = match response {
             Ok(top) => {
                 let lines = terminal_size().map_or(usize::MAX, |(lines, _)| lines);
                 let rows_per_table = lines.saturating_sub(RESERVED_LINES + top.missing.len()) / 2;
@@ -56,7 +56,7 @@ fn keep_redrawing(
         };
         redraw(&format!("Traffic of all members in the last 5 to 10 seconds. Press Ctrl-C to quit.\n{text}"))?;
         std::thread::sleep(interval.into());
-        answer = surveyor.send_request(Topic::Top);
+        response = client.send_request(Topic::Top);
     }
 }
 
@@ -74,11 +74,13 @@ fn tables(TopResponse { clients, prefixes, .. }: &TopResponse, rows_max: usize) 
 
 /// The cells under [`TRAFFIC_HEADING`]. `traffic` holds rates per minute, but the cells show rates per second.
 fn cells(traffic: Option<Traffic>) -> Vec<String> {
-    let it = traffic.unwrap_or_default();
+    let traffic = traffic.unwrap_or_default();
+    // Rates below 10 per second (600 per minute) get one decimal place, except for zero.
     let rate = |rate| format!("{:.*}", usize::from((1..600).contains(&rate)), per_second(rate));
-    let sizes = [it.received_bytes, it.sent_bytes].map(|bytes| format_size(bytes.div_ceil(60)));
-    let latencies = [it.mean_latency_us, it.max_latency_us].map(|us| format_duration(Nanos(us.saturating_mul(1000))));
-    [&[it.requests, it.writes, it.errors].map(rate)[..], &sizes, &latencies].concat()
+    let sizes = [traffic.received_bytes, traffic.sent_bytes].map(|bytes| format_size(bytes.div_ceil(60)));
+    let latencies =
+        [traffic.mean_latency_us, traffic.max_latency_us].map(|us| format_duration(Nanos(us.saturating_mul(1000))));
+    [&[traffic.requests, traffic.writes, traffic.errors].map(rate)[..], &sizes, &latencies].concat()
 }
 
 /// Converts a rate per minute to a rate per second, rounded to two decimals.
@@ -93,19 +95,19 @@ fn to_json(top: &TopResponse, rows_max: usize) -> Value {
             json!({"user": user, "address": address, "program": program, "members": members, "operation": operation});
         with_traffic(with_bytes(object, "key", key), *traffic)
     });
-    let prefix = |it: &TopPrefix| with_traffic(with_bytes(json!({}), "prefix", &it.prefix), it.traffic);
+    let prefix = |entry: &TopPrefix| with_traffic(with_bytes(json!({}), "prefix", &entry.prefix), entry.traffic);
     let prefixes = Value::from_iter(top.prefixes.iter().take(rows_max).map(prefix));
     json!({"clients": Value::from_iter(clients), "prefixes": prefixes, "missing": missing_to_json(&top.missing)})
 }
 
 fn with_traffic(mut object: Value, traffic: Option<Traffic>) -> Value {
-    let it = traffic.unwrap_or_default();
-    object["requests_per_second"] = per_second(it.requests).into();
-    object["writes_per_second"] = per_second(it.writes).into();
-    object["errors_per_second"] = per_second(it.errors).into();
-    object["received_bytes_per_second"] = per_second(it.received_bytes).into();
-    object["sent_bytes_per_second"] = per_second(it.sent_bytes).into();
-    object["mean_latency_us"] = it.mean_latency_us.into();
-    object["max_latency_us"] = it.max_latency_us.into();
+    let traffic = traffic.unwrap_or_default();
+    object["requests_per_second"] = per_second(traffic.requests).into();
+    object["writes_per_second"] = per_second(traffic.writes).into();
+    object["errors_per_second"] = per_second(traffic.errors).into();
+    object["received_bytes_per_second"] = per_second(traffic.received_bytes).into();
+    object["sent_bytes_per_second"] = per_second(traffic.sent_bytes).into();
+    object["mean_latency_us"] = traffic.mean_latency_us.into();
+    object["max_latency_us"] = traffic.max_latency_us.into();
     object
 }

@@ -84,7 +84,7 @@ impl Hosts {
         Self { client, peer: [host_of(&member.peer).to_owned()].into() }
     }
 
-    /// Adds hosts for clients. A wildcard is for peers too.
+    /// Adds hosts to the certificate for clients. Wildcard hosts are added to the peer certificate too.
     pub fn with(mut self, hosts: impl IntoIterator<Item = String>) -> Self {
         self.client.extend(hosts);
         self.peer.extend(self.client.iter().filter(|host| host.starts_with("*.")).cloned());
@@ -95,7 +95,7 @@ impl Hosts {
 /// The latest certificates of one owner.
 #[derive(Default)]
 pub struct Issued {
-    /// Each with the name of its file.
+    /// The certificates, each with the name of its file.
     pub certificates: Vec<(String, Description)>,
     pub hosts: Hosts,
     pub days: Option<u32>,
@@ -112,16 +112,16 @@ impl Authority {
     /// Creates both CAs in `directory`, which must not exist yet.
     pub fn create(directory: &Path) -> Result<Self, CommandError> {
         if directory.exists() {
-            let why = format!(
+            let message = format!(
                 "{} exists already. `ios tls renew` makes new certificates with the authorities in that directory; \
                  for new authorities, choose another --dir",
                 directory.display()
             );
-            return Err(CommandError::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, message));
         }
         let private = directory.join("authority");
-        let made = durable::create_ancestors(&private).and_then(|()| durable::create_new_directory(&private, 0o700));
-        made.map_err(|error| CommandError::system(&format!("make {}", private.display()), error))?;
+        let result = durable::create_ancestors(&private).and_then(|()| durable::create_new_directory(&private, 0o700));
+        result.map_err(|error| CommandError::system(&format!("make {}", private.display()), error))?;
         let authority = Self::open(directory)?;
         for ca in [CLIENT_CA, PEER_CA] {
             let key = new_key()?;
@@ -137,13 +137,13 @@ impl Authority {
         let private = directory.join("authority");
         let lock = GuardedPath::new(&private).and_then(|private| private.open_directory());
         let lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
-            let advice =
-                "Run this on the machine where `ios tls init` ran, with --dir set to the directory that it made";
-            CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {advice}", private.display()))
+            let hint = "Run this on the machine where `ios tls init` ran, with --dir set to the directory that it made";
+            CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {hint}", private.display()))
         })?;
         Ok(Self { directory: directory.to_owned(), _lock: lock })
     }
 
+    /// The latest certificates of every member and user, including revoked ones.
     pub fn issued(&self) -> Result<BTreeMap<Owner, Issued>, CommandError> {
         let issued = self.read(ISSUED)?;
         let revoked = self.revoked()?;
@@ -154,47 +154,50 @@ impl Authority {
             };
             latest.insert((name, ca), (serial, line));
         }
-        let mut all = BTreeMap::<_, Issued>::new();
+        let mut by_owner = BTreeMap::<_, Issued>::new();
         for ((name, ca), (serial, line)) in latest {
             let (owner, file) = match node(name).ok().filter(|_| name.starts_with('n')) {
                 Some(id) if ca == PEER_CA => (Owner::Member(id), format!("{name}/peer.crt")),
                 Some(id) => (Owner::Member(id), format!("{name}/member.crt")),
                 None => (Owner::User(name.to_owned()), format!("users/{name}.crt")),
             };
-            let entry = all.entry(owner).or_default();
+            let entry = by_owner.entry(owner).or_default();
             entry.is_revoked |= revoked.contains(line);
             let text = self.read(&format!("authority/{serial}.crt")).or_else(|_| self.read(&file));
             let Some(certificate) = text.ok().and_then(|text| Description::parse(text.as_bytes()).pop()) else {
                 if entry.is_revoked {
                     continue;
                 }
-                let why = format!("it is lost or damaged. Run `ios tls revoke {name}`, and make a new one");
-                return Err(CommandError::system(&format!("read {}", self.directory.join(file).display()), why));
+                let reason = format!("it is lost or damaged. Run `ios tls revoke {name}`, and make a new one");
+                return Err(CommandError::system(&format!("read {}", self.directory.join(file).display()), reason));
             };
             let hosts = if ca == PEER_CA { &mut entry.hosts.peer } else { &mut entry.hosts.client };
             hosts.extend(certificate.hosts.clone());
             entry.days = Some((certificate.expiry.lifetime() / DAY.as_secs()).clamp(1, DAYS_MAX.into()) as u32);
             entry.certificates.push((file, certificate));
         }
-        Ok(all)
+        Ok(by_owner)
     }
 
-    /// The lines of [`ISSUED`] that the revocation list covers. `None` if it is lost or damaged.
+    /// The lines of [`ISSUED`] that the revocation list covers. `None` if that list is missing or corrupted.
     fn published(&self) -> Result<Option<BTreeSet<String>>, CommandError> {
         let lists = Description::parse(self.read(REVOCATION_LIST).unwrap_or_default().as_bytes());
-        let serials =
-            BTreeSet::from_iter(lists.iter().flat_map(Description::revoked_numbers).map(|it| format!("{it:032x}")));
+        let serials = BTreeSet::from_iter(
+            lists.iter().flat_map(Description::revoked_numbers).map(|serial| format!("{serial:032x}")),
+        );
         let issued = self.read(ISSUED)?;
-        let lines = issued.lines().filter(|line| line.split_once(' ').is_some_and(|it| serials.contains(it.0)));
+        let lines = issued.lines().filter(|line| line.split_once(' ').is_some_and(|parts| serials.contains(parts.0)));
         Ok((lists.len() >= [CLIENT_CA, PEER_CA].len()).then(|| lines.map(str::to_owned).collect()))
     }
 
-    /// The lines of all revoked certificates. Both files count, so that an old copy of one admits nobody again.
+    /// The lines of all revoked certificates. This is the union of [`REVOKED`] and the revocation list, so that
+    /// restoring an old copy of one file does not make a revoked certificate valid again.
     fn revoked(&self) -> Result<BTreeSet<String>, CommandError> {
         Ok(self.read(REVOKED)?.lines().map(str::to_owned).chain(self.published()?.unwrap_or_default()).collect())
     }
 
-    /// It is incomplete after an interrupted revocation, for example.
+    /// Whether the revocation list covers all revoked certificates. It does not after an interrupted revocation, for
+    /// example.
     pub fn is_revocation_list_complete(&self) -> Result<bool, CommandError> {
         Ok(self.published()? == Some(self.revoked()?))
     }
@@ -204,21 +207,24 @@ impl Authority {
     pub fn renew_trust(&self, days: u32) -> Result<bool, CommandError> {
         let horizon = unix_seconds() + (DAY * days).as_secs();
         let mut has_renewed = false;
-        let first = |pem: &str| Description::parse(pem.as_bytes()).into_iter().next().map(|it| it.expiry);
-        let lasts = |pem: &str| first(pem).is_some_and(|expiry| expiry.warn_after() > horizon);
+        let first_expiry =
+            |pem: &str| Description::parse(pem.as_bytes()).into_iter().next().map(|description| description.expiry);
+        let lasts_long_enough = |pem: &str| first_expiry(pem).is_some_and(|expiry| expiry.warn_after() > horizon);
         for ca in [CLIENT_CA, PEER_CA] {
             let file = format!("trust/{ca}.crt");
             let old = self.read(&file)?;
             let new = ca_certificate(ca, &self.key(ca)?)?;
             // The operator may have added other authorities to the file.
-            let is_own = |pem: &&str| first(pem).map(|it| it.name) == first(&new).map(|it| it.name);
+            let is_own = |pem: &&str| {
+                first_expiry(pem).map(|expiry| expiry.name) == first_expiry(&new).map(|expiry| expiry.name)
+            };
             let (own, others): (Vec<_>, Vec<_>) = old.split_inclusive("-----END CERTIFICATE-----").partition(is_own);
-            if !own.is_empty() && !own.into_iter().any(lasts) {
+            if !own.is_empty() && !own.into_iter().any(lasts_long_enough) {
                 self.write(&file, &format!("{new}{}", others.concat().trim_start()))?;
                 has_renewed = true;
             }
         }
-        if !self.is_revocation_list_complete()? || !lasts(&self.read(REVOCATION_LIST)?) {
+        if !self.is_revocation_list_complete()? || !lasts_long_enough(&self.read(REVOCATION_LIST)?) {
             self.write_revoked(&self.revoked()?)?;
             has_renewed = true;
         }
@@ -247,7 +253,7 @@ impl Authority {
     /// The paths of the CA certificate, the user's certificate and its key.
     pub fn files_of(&self, user: &str) -> [PathBuf; 3] {
         [format!("trust/{CLIENT_CA}.crt"), format!("users/{user}.crt"), format!("users/{user}.key")]
-            .map(|it| self.directory.join(it))
+            .map(|file| self.directory.join(file))
     }
 
     /// Writes `STEM.crt` and `STEM.key`. Records the serial first, so that every certificate on disk can be revoked.
@@ -270,8 +276,8 @@ impl Authority {
         let lines_to_revoke: Vec<&str> =
             issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
         if lines_to_revoke.is_empty() {
-            let why = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
-            return Err(CommandError::new(Exit::Usage, why));
+            let message = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
+            return Err(CommandError::new(Exit::Usage, message));
         }
         revoked.extend(lines_to_revoke.iter().copied().map(str::to_owned));
         self.write_revoked(&revoked)?;
@@ -321,11 +327,11 @@ impl Authority {
         key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))
     }
 
-    /// Opens the directory of the file `name`, and returns it with the rest of the name. Root may work among files that
-    /// a service owns, so neither a link nor a name from [`ISSUED`] may lead elsewhere.
+    /// Opens the directory of the file `name`, and returns it with the rest of the name. This may run as root on files
+    /// that a service owns, so neither a symbolic link nor a name from [`ISSUED`] may lead out of the directory.
     fn locate<'a>(&self, name: &'a str) -> io::Result<(File, &'a str)> {
         let (parent, file) =
-            name.split_once('/').filter(|it| !it.1.contains('/')).ok_or(io::ErrorKind::InvalidFilename)?;
+            name.split_once('/').filter(|parts| !parts.1.contains('/')).ok_or(io::ErrorKind::InvalidFilename)?;
         let path = self.directory.join(parent);
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let parent = openat(rustix::fs::CWD, &path, flags, Mode::empty()).map_err(|error| open_error(&path, error))?;
@@ -349,14 +355,15 @@ impl Authority {
             durable::create_directory(&self.directory.join(name.split('/').next().unwrap_or(name)), 0o777)?;
             let (parent, name) = self.locate(name)?;
             let new = format!("{name}.new");
-            // A leftover may be a link, or open in another process. If it stays, the exclusive creation fails.
+            // Remove a temporary file from an earlier attempt instead of reusing it, because it may be a link, or open
+            // in another process. If the removal fails, so does the exclusive creation below.
             _ = unlinkat(&parent, &new, AtFlags::empty());
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mut file = File::from(openat(&parent, &new, flags, mode)?);
             if let Ok(old) = fs::symlink_metadata(&path)
                 && old.is_file()
             {
-                keep_access(&old, &file)?;
+                copy_owner_and_mode(&old, &file)?;
             }
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
@@ -374,16 +381,21 @@ fn open_error(path: &Path, error: impl Into<io::Error>) -> io::Error {
     io::Error::other(format!("{} is a symbolic link, which is not followed; move its target there", path.display()))
 }
 
-/// Lets the readers of a file read its replacement, also if root renews the keys of a service.
-fn keep_access(old: &fs::Metadata, new: &File) -> io::Result<()> {
-    let made = new.metadata()?;
-    let has_other_owner = (old.uid(), old.gid()) != (made.uid(), made.gid());
-    if has_other_owner && made.uid() != 0 {
+/// Gives a new file the owner and the mode of the file that it replaces, so that a service can still read its keys
+/// after root has renewed them. Changes nothing if the owner differs and this process is not root.
+fn copy_owner_and_mode(old: &fs::Metadata, new: &File) -> io::Result<()> {
+    let created = new.metadata()?;
+    let has_other_owner = (old.uid(), old.gid()) != (created.uid(), created.gid());
+    if has_other_owner && created.uid() != 0 {
         return Ok(());
     } else if has_other_owner {
         fchown(new, Some(old.uid()), Some(old.gid()))?;
     }
-    if old.mode() == made.mode() { Ok(()) } else { new.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777)) }
+    if old.mode() == created.mode() {
+        Ok(())
+    } else {
+        new.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777))
+    }
 }
 
 fn ca_certificate(ca: &str, key: &KeyPair) -> Result<String, CommandError> {

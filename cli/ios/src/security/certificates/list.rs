@@ -1,4 +1,4 @@
-//! `ios tls list`: what an authority has issued, or the files that a machine without the authority has.
+//! `ios tls list`: lists what an authority has issued. On a machine without the authority, lists the certificate files.
 
 use super::Authority;
 use crate::{
@@ -18,21 +18,21 @@ use std::{
 
 pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandError> {
     let mut found = Vec::new();
-    let mut meant_revoked = BTreeSet::new();
+    let mut unfinished_revocations = BTreeSet::new();
     if directory.join("authority").exists() {
         scan(&directory.join("trust"), 0, &mut found)?;
         let authority = Authority::open(directory)?;
         for issued in authority.issued()?.into_values() {
             for (file, recorded) in issued.certificates {
-                // After an interrupted renewal, the file is older than the authority's record.
+                // Prefer the actual file, because after an interrupted renewal it is older than the authority's record.
                 let path = directory.join(file);
                 let actual = path.is_file().then(|| Description::read(&path).ok()?.into_iter().next()).flatten();
-                meant_revoked.extend(issued.is_revoked.then(|| path.clone()));
+                unfinished_revocations.extend(issued.is_revoked.then(|| path.clone()));
                 found.push((path, actual.unwrap_or(recorded)));
             }
         }
         if authority.is_revocation_list_complete()? {
-            meant_revoked.clear();
+            unfinished_revocations.clear();
         } else {
             notice(
                 "warning: trust/revoked.crl is missing or incomplete, so revoked certificates may still work. \
@@ -45,10 +45,10 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
     if found.is_empty() {
         return Err(CommandError::new(Exit::Usage, format!("{} has no certificates; set --dir", directory.display())));
     }
-    found.sort_by_key(|(path, it)| (it.expiry.holder, path.clone()));
+    found.sort_by_key(|(path, description)| (description.expiry.holder, path.clone()));
     let mut rows = Vec::new();
     let mut values = Vec::new();
-    let mut is_due = false;
+    let mut needs_renewal = false;
     for (path, description @ Description { expiry, hosts, .. }) in &found {
         let kind = match expiry.holder {
             Holder::Authority => "authority",
@@ -59,25 +59,27 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
         let is_revoked = found.iter().any(|(_, list)| list.revokes(description));
         let fault = match expiry.holder {
             Holder::Authority | Holder::RevocationList => None,
-            _ if meant_revoked.contains(path) => Some("revocation unfinished"),
+            _ if unfinished_revocations.contains(path) => Some("revocation unfinished"),
             _ => Description::fault_of_pair(path, &path.with_extension("key")),
         };
         let warning = fault.map(str::to_owned).or_else(|| expiry.warning(unix_seconds())).filter(|_| !is_revoked);
-        is_due |= warning.is_some();
+        needs_renewal |= warning.is_some();
         let state = warning.as_deref().unwrap_or(if is_revoked { "revoked" } else { "valid" });
         let name = &expiry.name;
-        let ends = format!("{:.0}", UnixTime(expiry.not_after * 1000));
+        let expiry_time = format!("{:.0}", UnixTime(expiry.not_after * 1000));
         let file = path.strip_prefix(directory).unwrap_or(path).display().to_string();
         let shown_hosts = if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") };
-        rows.push([kind, name, &ends, state, &file, &shown_hosts].map(|text| cell(text.as_bytes())).to_vec());
-        values.push(json!({"kind": kind, "name": name, "ends": ends, "state": state, "file": file, "hosts": hosts}));
+        rows.push([kind, name, &expiry_time, state, &file, &shown_hosts].map(|text| cell(text.as_bytes())).to_vec());
+        values.push(json!({
+            "kind": kind, "name": name, "ends": expiry_time, "state": state, "file": file, "hosts": hosts,
+        }));
     }
     match format {
         Some(Format::Json) => line(Value::from(values)),
         Some(Format::Simple) => rows.iter().try_for_each(|row| line(row.join("\t"))),
         _ => data(columns(&["KIND", "NAME", "ENDS", "STATE", "FILE", "HOSTS"], &rows).as_bytes()),
     }?;
-    if is_due {
+    if needs_renewal {
         notice(RENEWAL_HINT);
     }
     Ok(Exit::Ok)
@@ -86,13 +88,13 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
 /// Collects the certificates and lists in `directory`, and in `depth` levels below it.
 fn scan(directory: &Path, depth: u8, found: &mut Vec<(PathBuf, Description)>) -> Result<(), CommandError> {
     let unreadable = |error| {
-        let why =
+        let message =
             format!("cannot read {}: {error}. --dir names the directory of the certificates", directory.display());
-        CommandError::new(Exit::Usage, why)
+        CommandError::new(Exit::Usage, message)
     };
     for entry in fs::read_dir(directory).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
-        let extension = path.extension().and_then(|it| it.to_str());
+        let extension = path.extension().and_then(|extension| extension.to_str());
         if path.is_dir() && depth > 0 {
             scan(&path, depth - 1, found)?;
         } else if path.is_file() && matches!(extension, Some("crt" | "crl" | "pem")) {

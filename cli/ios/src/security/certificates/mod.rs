@@ -140,7 +140,7 @@ fn host(text: &str) -> Result<String, String> {
 
 fn domain(text: &str) -> Result<String, String> {
     match ServerName::try_from(text) {
-        // TLS libraries refuse a wildcard that is followed by only one label.
+        // TLS libraries reject a wildcard that is followed by only one label.
         Ok(ServerName::DnsName(_)) if text.contains('.') && !text.ends_with('.') => Ok(text.to_owned()),
         _ => Err("expected a domain of two or more labels, such as ios-members.ios.svc".to_owned()),
     }
@@ -168,15 +168,15 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             let members = if like.is_some() { configured()? } else { file(global)?.members };
             let plan = options.plan(members, like.as_deref().map(Authority::open).transpose()?.as_ref())?;
             let authority = Authority::create(directory)?;
-            let mut owners = plan.everybody();
+            let mut owners = plan.all_owners();
             owners.insert(Owner::User(FIRST_USER.to_owned()));
             owners.iter().try_for_each(|owner| plan.issue(&authority, owner))?;
             let files = authority.files_of(FIRST_USER);
             let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
             let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
-            let advice = print_table(&table, global.config.as_deref())?;
+            let hint = print_table(&table, global.config.as_deref())?;
             notice(format_args!(
-                "made {shown}. {advice}. Each member needs {shown}/trust and its own directory, such as \
+                "made {shown}. {hint}. Each member needs {shown}/trust and its own directory, such as \
                  {shown}/n0.\nFor commands as {FIRST_USER}:  {}",
                 export_command(&files)
             ));
@@ -201,14 +201,14 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     Ok(Exit::Ok)
 }
 
-/// Renews the certificates of `named`, or else of everybody, and says where each file goes.
+/// Renews the certificates of `named`, or of all owners if `named` is empty, and prints where to copy each file.
 fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) -> Result<(), CommandError> {
     named.iter().try_for_each(|owner| plan.check(owner))?;
     let is_unknown = |host: &&String| !plan.earlier.values().any(|issued| issued.hosts.client.contains(*host));
     if let Some(host) = plan.dropped_hosts.iter().find(is_unknown) {
         return Err(CommandError::new(Exit::Usage, format!("no member has the host {host}; see `ios tls list`")));
     }
-    let owners = if named.is_empty() { plan.everybody() } else { named.iter().cloned().collect() };
+    let owners = if named.is_empty() { plan.all_owners() } else { named.iter().cloned().collect() };
     let shown = directory.display();
     if authority.renew_trust(owners.iter().map(|owner| plan.days_of(owner)).fold(DAYS, u32::max))? {
         notice(format_args!("made {shown}/trust; copy it to every member, and its ca.crt to every client"));
@@ -227,8 +227,8 @@ fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) 
     Ok(())
 }
 
-/// Prints the TOML table `[tls]`, and returns advice on the user's next step. The configuration file is not read until
-/// the table is printed, because the shell may append the table to that file.
+/// Prints the TOML table `[tls]`, and returns a hint about the user's next step. The configuration file is not read
+/// until the table is printed, because the shell may append the table to that file.
 fn print_table(table: &str, config: Option<&Path>) -> Result<String, CommandError> {
     data(table.as_bytes())?;
     // Skip anything but a regular file: reading a pipe a second time could block.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Plan {
     pub earlier: BTreeMap<Owner, Issued>,
-    /// Empty without a configuration file.
+    /// The members in the configuration file. Empty if there is no such file.
     pub members: Vec<MemberConfig>,
     pub added_hosts: Vec<String>,
     pub dropped_hosts: Vec<String>,
@@ -28,7 +28,7 @@ impl Plan {
     }
 
     /// All members and users, except the revoked and the removed ones.
-    pub fn everybody(&self) -> BTreeSet<Owner> {
+    pub fn all_owners(&self) -> BTreeSet<Owner> {
         let mut owners: BTreeSet<_> = self.members.iter().map(|member| Owner::Member(member.id)).collect();
         for (owner, Issued { is_revoked, .. }) in &self.earlier {
             match owner {
@@ -47,22 +47,23 @@ impl Plan {
         owners
     }
 
-    /// A bare number means a member only if no user has that name.
+    /// The owner that a name on the command line stands for. A bare number means a member only if no user has that
+    /// name.
     pub fn owner(&self, name: &str) -> Owner {
         let user = Owner::User(name.to_owned());
         node(name).ok().filter(|_| !self.earlier.contains_key(&user)).map_or(user, Owner::Member)
     }
 
-    /// Checks an owner that the command line names.
+    /// Fails unless the certificates of `owner`, whom the command line names, can be renewed.
     pub fn check(&self, owner: &Owner) -> Result<(), CommandError> {
-        let why = match (owner, self.earlier.get(owner).map(|issued| issued.is_revoked)) {
+        let message = match (owner, self.earlier.get(owner).map(|issued| issued.is_revoked)) {
             (_, Some(false)) => return Ok(()),
             (Owner::Member(id), _) if self.member(*id).is_some() => return Ok(()),
             (Owner::Member(id), _) => format!("the hosts of {id} are missing: add --config FILE, with its [[member]]"),
             (Owner::User(user), None) => format!("{user} has no certificate; `ios tls issue {user}` makes one"),
             (Owner::User(user), _) => format!("{user} is revoked; `ios tls issue {user}` admits the user again"),
         };
-        Err(CommandError::new(Exit::Usage, why))
+        Err(CommandError::new(Exit::Usage, message))
     }
 
     pub fn days_of(&self, owner: &Owner) -> u32 {
@@ -78,11 +79,12 @@ impl Plan {
 
     fn hosts_of(&self, id: NodeId) -> Hosts {
         let earlier = self.earlier.get(&Owner::Member(id)).map(|issued| issued.hosts.clone());
-        let mut kept = earlier.unwrap_or_else(|| Hosts::default().with(self.common_hosts()));
-        kept.client.retain(|host| !self.dropped_hosts.contains(host));
-        kept.peer.retain(|host| !host.starts_with("*.") || kept.client.contains(host));
-        // A member that has moved loses its old host among peers, where it could pass for that host's next member.
-        let hosts = self.member(id).map(|member| Hosts::of(member).with(kept.client.clone())).unwrap_or(kept);
+        let mut retained = earlier.unwrap_or_else(|| Hosts::default().with(self.common_hosts()));
+        retained.client.retain(|host| !self.dropped_hosts.contains(host));
+        retained.peer.retain(|host| !host.starts_with("*.") || retained.client.contains(host));
+        // The peer certificate of a member that has moved no longer includes its old host. Otherwise the member could
+        // impersonate the next member on that host.
+        let hosts = self.member(id).map(|member| Hosts::of(member).with(retained.client.clone())).unwrap_or(retained);
         hosts.with(self.added_hosts.clone())
     }
 

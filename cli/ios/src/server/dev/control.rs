@@ -1,6 +1,6 @@
-//! How a fault reaches `ios dev`: from its terminal, or from `ios dev fault` through a socket.
+//! Receives the fault commands for `ios dev`: from its terminal, or from `ios dev fault` through a socket.
 //!
-//! The socket is in a directory that only its user can enter. A connection carries one line, and then the answer.
+//! The socket is in a directory that only its user can enter. A connection carries one line, and then the response.
 
 use super::scratch;
 use crate::{
@@ -19,8 +19,9 @@ use std::{
     time::Duration,
 };
 
+/// The environment variable that holds the path of the socket.
 pub const VARIABLE: &str = "IOS_DEV_SOCKET";
-/// The socket of a cluster without a command. Only these are found without [`VARIABLE`].
+/// The socket's name if `ios dev` runs without a user's command. Only such sockets are found without [`VARIABLE`].
 const PUBLIC_NAME: &str = "socket";
 const LINE_BYTES_MAX: usize = 1024;
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +33,7 @@ pub struct Control {
 
 pub struct Request {
     pub line: String,
-    /// `None` for a line from the terminal.
+    /// The connection for the response. `None` for a line from the terminal.
     pub sender: Option<UnixStream>,
 }
 
@@ -40,9 +41,9 @@ impl Control {
     pub fn listen(directory: &Path, has_command: bool) -> Result<Self, CommandError> {
         let path = directory.join(if has_command { "command" } else { PUBLIC_NAME });
         let listener = UnixListener::bind(&path).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-        let advice = |error| format!("{error}; set TMPDIR to another directory");
-        let failed = |error| CommandError::system(&format!("listen at {}", path.display()), advice(error));
-        Ok(Self { listener: listener.map_err(failed)?, path })
+        let with_hint = |error| format!("{error}; set TMPDIR to another directory");
+        let to_error = |error| CommandError::system(&format!("listen at {}", path.display()), with_hint(error));
+        Ok(Self { listener: listener.map_err(to_error)?, path })
     }
 
     pub fn next(&self) -> Option<Request> {
@@ -59,7 +60,8 @@ impl Control {
     }
 }
 
-/// Never blocks, because the system suspends a background job that reads from its terminal.
+/// Reads a line that was typed on the terminal, if there is one. Never blocks, and reads only in the foreground,
+/// because the system suspends a background job that reads from its terminal.
 fn typed_line() -> Option<String> {
     let terminal = io::stdin();
     let mut bytes = [0; LINE_BYTES_MAX];
@@ -72,30 +74,30 @@ fn typed_line() -> Option<String> {
 }
 
 pub fn respond(mut sender: UnixStream, result: &Result<String, String>) {
-    // The sender may have gone.
+    // Errors are ignored, because the sender may have disconnected.
     let _ = sender.write_all(&serde_json::to_vec(result).expect("texts encode"));
 }
 
-/// `ios dev fault`.
-pub fn send(socket: Option<&Path>, words: &[String]) -> Result<Exit, CommandError> {
+/// `ios dev fault`: sends a fault command to a running `ios dev`, and prints the response.
+pub fn send(socket: Option<&Path>, arguments: &[String]) -> Result<Exit, CommandError> {
     let path = socket.map_or_else(find, |path| Ok(path.to_owned()))?;
     let exchange = || -> io::Result<Result<String, String>> {
         let mut stream = UnixStream::connect(&path)?;
-        stream.write_all(format!("{}\n", words.join(" ")).as_bytes())?;
+        stream.write_all(format!("{}\n", arguments.join(" ")).as_bytes())?;
         Ok(serde_json::from_str(&io::read_to_string(stream)?)?)
     };
     let result = exchange().map_err(|error| {
         CommandError::new(Exit::Unreachable, format!("`ios dev` does not answer at {}: {error}", path.display()))
     })?;
-    line(result.map_err(|why| CommandError::new(Exit::Usage, why))?)?;
+    line(result.map_err(|message| CommandError::new(Exit::Usage, message))?)?;
     Ok(Exit::Ok)
 }
 
-/// The socket of this user's only `ios dev` without a command.
+/// Finds the socket of the `ios dev` that this user runs without a command. Fails unless there is exactly one.
 fn find() -> Result<PathBuf, CommandError> {
     let is_own = |entry: &fs::DirEntry| {
         entry.file_name().as_encoded_bytes().starts_with(scratch::NAME.as_bytes())
-            && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == process::geteuid().as_raw())
+            && entry.metadata().is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == process::geteuid().as_raw())
     };
     let directories = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten().filter(is_own);
     let sockets = directories.map(|entry| entry.path().join(PUBLIC_NAME));

@@ -1,4 +1,5 @@
-//! `ios dev --faults`: chooses faults of members, collects the faults of calls from the members' logs, and sums up.
+//! `ios dev --faults`: schedules random faults of members, collects the faults of calls from the members' logs, and
+//! prints a summary of both.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -15,13 +16,13 @@ use std::{
     io::{BufRead, BufReader, Seek, SeekFrom},
 };
 
-/// Each kind of fault of members, with its words.
-const OF_MEMBERS: [(&str, &str); 3] = [
+/// Each kind of fault of a member, with the `ios dev fault` command that injects it.
+const MEMBER_FAULTS: [(&str, &str); 3] = [
     ("crash", "crash leader for=1s"),
     ("pause", "pause leader for=2s"),
     ("partition", "partition leader | rest for=2s"),
 ];
-/// Between this time and its double passes before each fault of a member.
+/// The pause before each fault of a member is random, between this duration and twice as long.
 const INTERVAL: Nanos = Nanos::secs(5);
 
 #[derive(Args, Clone, Debug)]
@@ -30,7 +31,7 @@ pub struct FaultOptions {
     /// refusal, broken-watch, compacted-watch, late-events, stale-read, expired-lease, expired-token, crash, pause and
     /// partition. Only for temporary data
     #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
-    // A directory that is kept may hold real data.
+    // This conflicts with `--data`, because a directory that is kept may hold real data.
     #[arg(conflicts_with = "data")]
     faults: Option<String>,
     /// Make the same decisions about faults as the run that has printed this seed [default: random]
@@ -42,13 +43,13 @@ pub struct FaultOptions {
 }
 
 pub struct Faults {
-    /// It has no kinds if only members fail.
+    /// The faults of calls. It has no kinds if only members fail.
     plan: Plan,
-    of_members: Vec<(&'static str, &'static str)>,
+    member_faults: Vec<(&'static str, &'static str)>,
     has_own_seed: bool,
-    /// The state of the generator for faults of members.
-    random: u64,
-    /// Counted from the start of the service.
+    /// The state of the random number generator for faults of members.
+    rng_state: u64,
+    /// When the next fault of a member is due, counted from the start of the service.
     next_at: Time,
     /// The log of each member, and its last line if that is incomplete.
     logs: Vec<(BufReader<File>, Vec<u8>)>,
@@ -57,31 +58,34 @@ pub struct Faults {
 
 impl Faults {
     pub fn new(options: &FaultOptions, nodes: u8) -> Result<Option<Self>, CommandError> {
-        let reject = |why: String| CommandError::new(Exit::Usage, why);
+        let reject = |message: String| CommandError::new(Exit::Usage, message);
         if fault_variable::value().is_some() {
             return Err(reject(format!("{VARIABLE} is for a single member. Unset it, and use:  ios dev --faults")));
         }
         let Some(names) = &options.faults else { return Ok(None) };
         let seed = options.seed.map_or_else(fault_variable::random_seed, Ok)?;
         let mut plan = Plan { kinds: [].into(), seed, prefix: options.prefix.clone().unwrap_or_default() };
-        let mut of_members = Vec::new();
+        let mut member_faults = Vec::new();
         for name in names.split(',') {
-            match OF_MEMBERS.into_iter().find(|(kind, _)| *kind == name) {
+            match MEMBER_FAULTS.into_iter().find(|(kind, _)| *kind == name) {
                 Some(("partition", _)) if nodes == 1 => return Err(reject("a partition needs -n 2 or more".into())),
                 None if name.contains(' ') => return Err(reject("--faults: use commas, --seed and --prefix".into())),
-                Some(kind) => of_members.push(kind),
+                Some(kind) => member_faults.push(kind),
                 None => {
-                    let listed = |why| reject(format!("--faults: {why}, {}", OF_MEMBERS.map(|it| it.0).join(", ")));
-                    plan.kinds.extend(Plan::parse(name, seed).map_err(listed)?.kinds);
+                    let unknown_kind = |reason| {
+                        reject(format!("--faults: {reason}, {}", MEMBER_FAULTS.map(|fault| fault.0).join(", ")))
+                    };
+                    plan.kinds.extend(Plan::parse(name, seed).map_err(unknown_kind)?.kinds);
                 }
             }
             if name == "all" && plan.prefix.is_empty() {
-                of_members.extend(OF_MEMBERS.into_iter().filter(|(kind, _)| *kind != "partition" || nodes > 1));
+                member_faults.extend(MEMBER_FAULTS.into_iter().filter(|(kind, _)| *kind != "partition" || nodes > 1));
             }
         }
-        let (logs, counts) = Default::default();
+        let logs = Vec::new();
+        let counts = BTreeMap::new();
         let has_own_seed = options.seed.is_some();
-        let mut faults = Self { plan, of_members, has_own_seed, random: seed, next_at: Time::ZERO, logs, counts };
+        let mut faults = Self { plan, member_faults, has_own_seed, rng_state: seed, next_at: Time::ZERO, logs, counts };
         faults.schedule(Time::ZERO);
         Ok(Some(faults))
     }
@@ -91,7 +95,7 @@ impl Faults {
         (!self.plan.kinds.is_empty()).then(|| self.plan.to_string())
     }
 
-    /// From now on, [`Faults::next_logged`] finds what the members log.
+    /// Opens the members' logs at their ends, so that [`Faults::next_logged`] finds what is logged from now on.
     pub fn open_logs(&mut self, cluster: &LocalCluster) -> Result<(), CommandError> {
         for member in cluster.members() {
             let log = File::open(&member.log_file).and_then(|mut log| log.seek(SeekFrom::End(0)).map(|_| log));
@@ -119,24 +123,25 @@ impl Faults {
         None
     }
 
-    /// The kind and the words of a fault of members, if one is due.
+    /// The kind and the command of a fault of members, if one is due.
     pub fn next_due(&mut self, now: Time) -> Option<(&'static str, &'static str)> {
-        if now < self.next_at || self.of_members.is_empty() {
+        if now < self.next_at || self.member_faults.is_empty() {
             return None;
         }
         self.schedule(now);
-        let choice = self.draw(self.of_members.len() as u64);
-        Some(self.of_members[choice as usize])
+        let choice = self.random_below(self.member_faults.len() as u64);
+        Some(self.member_faults[choice as usize])
     }
 
     fn schedule(&mut self, now: Time) {
-        self.next_at = now + INTERVAL + Nanos(self.draw(INTERVAL.0));
+        self.next_at = now + INTERVAL + Nanos(self.random_below(INTERVAL.0));
     }
 
-    /// SplitMix64, so that a seed keeps its meaning in later versions.
-    fn draw(&mut self, limit: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    /// A random number below `limit`. SplitMix64 is implemented here, so that a seed keeps its meaning in later
+    /// versions.
+    fn random_below(&mut self, limit: u64) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.rng_state ^ self.rng_state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ mixed >> 31) % limit
     }
@@ -150,7 +155,7 @@ impl Faults {
     }
 
     pub fn summary(&self, has_failed: bool) -> String {
-        let kinds = Kind::all().map(Kind::name).chain(OF_MEMBERS.map(|(kind, _)| kind));
+        let kinds = Kind::all().map(Kind::name).chain(MEMBER_FAULTS.map(|(kind, _)| kind));
         let kinds = Vec::from_iter(kinds.filter(|kind| self.counts.contains_key(*kind)));
         let counts = Vec::from_iter(kinds.iter().map(|kind| format!("{} {kind}", self.counts[*kind])));
         let counts = if counts.is_empty() {
@@ -158,16 +163,17 @@ impl Faults {
         } else {
             counts.join(", ")
         };
-        let mut words = Vec::from_iter(std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())));
-        if let Some(position) = words.iter().position(|word| word.starts_with("--faults"))
+        let mut arguments =
+            Vec::from_iter(std::env::args_os().skip(1).map(|argument| quoted(&argument.to_string_lossy())));
+        if let Some(position) = arguments.iter().position(|argument| argument.starts_with("--faults"))
             && !self.has_own_seed
         {
-            words.insert(position + 1, format!("--seed {}", self.plan.seed));
+            arguments.insert(position + 1, format!("--seed {}", self.plan.seed));
         }
-        let one = (has_failed && kinds.len() > 1)
+        let hint = (has_failed && kinds.len() > 1)
             .then(|| format!("\nto find the cause, try --faults=KIND with each of these: {}", kinds.join(", ")));
         let seed = self.plan.seed;
         let ios = quoted(&program());
-        format!("faults (seed {seed}): {counts}\nagain:  {ios} {}{}", words.join(" "), one.unwrap_or_default())
+        format!("faults (seed {seed}): {counts}\nagain:  {ios} {}{}", arguments.join(" "), hint.unwrap_or_default())
     }
 }

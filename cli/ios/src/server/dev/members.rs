@@ -1,6 +1,6 @@
-//! The processes of the members and the links between them, and what faults do to both.
+//! Runs the member processes of `ios dev` and the links between them, and injects faults into both.
 
-use super::parser::{DevCommand, MemberFault, Target};
+use super::parser::{MemberFault, ProcessAction, Target};
 use crate::{exit::CommandError, process::output::notice, server::fault_variable};
 use iosdb_client::driver::send_request;
 use iosdb_core::{
@@ -33,54 +33,54 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How the members are run.
 pub struct MemberOptions {
     pub log: String,
-    /// The faults of calls.
+    /// The faults of calls, as the value of the members' environment variable.
     pub faults: Option<String>,
-    /// Whether Ctrl-C and Ctrl-Z reach the members. A command needs its cluster until it has cleaned up.
+    /// Whether Ctrl-C and Ctrl-Z reach the members. They must not if `ios dev` runs a user's command, because that
+    /// command needs its cluster until it has cleaned up.
     pub shares_terminal: bool,
-    /// Ends the wait of a fault.
+    /// Set by a stop signal. It aborts any wait for a leader or a member.
     pub has_stop_signal: Arc<AtomicBool>,
 }
 
 /// A member that is paused or has no process.
 struct Outage {
     is_pause: bool,
-    /// The word that has named the member.
+    /// How the fault command has named the member, for example as `leader`.
     target: Target,
     until: Time,
 }
 
 pub struct Members {
     pub cluster: LocalCluster,
-    startup_options: MemberOptions,
+    options: MemberOptions,
     peers: Vec<SocketAddr>,
     relay: Relay,
     outages: BTreeMap<u8, Outage>,
     /// Until when each link is cut.
     cuts: BTreeMap<(u8, u8), Time>,
-    /// The first member that has ended uncleanly, other than by a fault.
+    /// The first member that has exited with an error, other than by an injected fault.
     pub first_failed: Option<u8>,
     pub clock: Clock,
 }
 
 impl Members {
     /// `peers` has the peer address of each member of `cluster`.
-    pub fn start(
-        cluster: LocalCluster,
-        peers: Vec<SocketAddr>,
-        startup_options: MemberOptions,
-    ) -> Result<Self, CommandError> {
+    pub fn start(cluster: LocalCluster, peers: Vec<SocketAddr>, options: MemberOptions) -> Result<Self, CommandError> {
         let relay = Relay::start(&peers, Ipv4Addr::LOCALHOST, 0);
         let relay = relay.map_err(|error| CommandError::system("start the relay", error))?;
-        let (outages, cuts, first_failed, clock) = Default::default();
-        let mut members = Self { cluster, startup_options, peers, relay, outages, cuts, first_failed, clock };
+        let outages = BTreeMap::new();
+        let cuts = BTreeMap::new();
+        let first_failed = None;
+        let clock = Clock::default();
+        let mut members = Self { cluster, options, peers, relay, outages, cuts, first_failed, clock };
         members.cluster.ids().try_for_each(|id| members.spawn(id))?;
         Ok(members)
     }
 
     fn spawn(&mut self, id: u8) -> Result<(), CommandError> {
         let mut command = self.cluster.get(id).serve_command();
-        let mut log = self.startup_options.log.clone();
-        if let Some(faults) = &self.startup_options.faults {
+        let mut log = self.options.log.clone();
+        if let Some(faults) = &self.options.faults {
             command.env(fault_variable::VARIABLE, faults);
             log += &format!(",{LOG_TARGET}=warn");
         }
@@ -88,7 +88,7 @@ impl Members {
         for (other, peer) in (0..).zip(&self.peers).filter(|(other, _)| *other != id) {
             command.arg(format!("--detour={peer}={}", self.relay.address(id, other)));
         }
-        if !self.startup_options.shares_terminal {
+        if !self.options.shares_terminal {
             command.process_group(0);
         }
         self.cluster.get_mut(id).spawn(&mut command)?;
@@ -96,15 +96,15 @@ impl Members {
         Ok(())
     }
 
-    /// Ends the faults that are due, and reports each member that has ended by itself.
+    /// Heals the faults whose time is up, and reports each member that has exited by itself.
     pub fn advance(&mut self) {
         let now = self.clock.now();
         for id in self.cluster.ids() {
             let member = self.cluster.get_mut(id);
             if let Some(status) = member.exit_status() {
-                let how = describe_exit(status);
+                let exit_description = describe_exit(status);
                 let log = member.log_file.display();
-                notice(format_args!("n{id} has stopped ({how}); its log is {log}"));
+                notice(format_args!("n{id} has stopped ({exit_description}); its log is {log}"));
                 if status.code().is_some_and(|code| code != 0) {
                     notice(format_args!("  {}", member.last_log_line()));
                 }
@@ -131,7 +131,8 @@ impl Members {
         Ok(self.cluster.get(id).signal(Signal::CONT)?)
     }
 
-    pub fn is_whole(&self) -> bool {
+    /// Whether all members run and no link is cut.
+    pub fn has_no_faults(&self) -> bool {
         self.outages.is_empty() && self.cuts.is_empty()
     }
 
@@ -139,7 +140,8 @@ impl Members {
         self.cluster.ids().filter(|id| !self.outages.contains_key(id))
     }
 
-    /// Whom a member follows, if it answers. Unlike a request for the status, this needs no login.
+    /// The leader that member `id` knows, if any. The outer `None` means that the member does not respond. This uses
+    /// `Hello`, because unlike a status request it needs no login.
     fn leader_of(&self, id: u8) -> Option<Option<u8>> {
         match send_request(self.cluster.get(id).target(), &ClientRequest::new(1, Body::Hello), RESPONSE_TIMEOUT) {
             Ok(ClientResponse::Welcome { leader, .. }) => Some(leader.map(|leader| leader.0)),
@@ -149,10 +151,11 @@ impl Members {
 
     /// The leader with the most followers, and whether all running members follow it.
     pub fn leader(&self) -> Option<(u8, bool)> {
-        let opinions = BTreeMap::from_iter(self.running().map(|id| (id, self.leader_of(id).flatten())));
-        let leaders = opinions.iter().filter(|(id, leader)| **leader == Some(**id));
-        let counted = leaders.map(|(id, leader)| (opinions.values().filter(|it| *it == leader).count(), *id));
-        counted.max().map(|(count, id)| (id, count == opinions.len()))
+        let known_leaders = BTreeMap::from_iter(self.running().map(|id| (id, self.leader_of(id).flatten())));
+        let leaders = known_leaders.iter().filter(|(id, leader)| **leader == Some(**id));
+        let follower_counts =
+            leaders.map(|(id, leader)| (known_leaders.values().filter(|followed| *followed == leader).count(), *id));
+        follower_counts.max().map(|(count, id)| (id, count == known_leaders.len()))
     }
 
     fn wait_for<T>(&mut self, failure: &str, probe: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
@@ -163,11 +166,8 @@ impl Members {
                 return Ok(found);
             }
             let is_hopeless =
-                self.running().next().is_none() && self.outages.values().all(|it| it.until == Time::NEVER);
-            if is_hopeless
-                || self.startup_options.has_stop_signal.load(Ordering::Acquire)
-                || self.clock.now() > deadline
-            {
+                self.running().next().is_none() && self.outages.values().all(|outage| outage.until == Time::NEVER);
+            if is_hopeless || self.options.has_stop_signal.load(Ordering::Acquire) || self.clock.now() > deadline {
                 return Err(failure.to_owned());
             }
             #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
@@ -175,7 +175,7 @@ impl Members {
         }
     }
 
-    /// The members that a word means, if those in `taken` are named already.
+    /// The members that `target` stands for. `rest` and `follower` exclude those in `taken`, which are already named.
     fn resolve(&mut self, target: Target, taken: &BTreeSet<u8>) -> Result<Vec<u8>, String> {
         let leader = match target {
             Target::Member(id) => return Ok(vec![id]),
@@ -186,56 +186,57 @@ impl Members {
         Ok(vec![if target == Target::Leader { leader } else { follower.ok_or("no further follower runs")? }])
     }
 
-    /// Returns when the fault has begun, and says what it has done.
+    /// Injects a fault. Returns once it has begun, with a description of what was done.
     pub fn inject(&mut self, fault: &MemberFault) -> Result<String, String> {
         self.advance();
-        let (done, length) = match *fault {
+        let (description, length) = match *fault {
             MemberFault::Heal => {
                 self.cuts.clear();
                 self.relay.heal();
                 ("healed".to_owned(), None)
             }
             MemberFault::Partition(ref groups, length) => (self.partition(groups, length)?, length),
-            MemberFault::Process(verb @ (DevCommand::Restart | DevCommand::Resume), target, _) => {
-                (self.bring_back(verb == DevCommand::Resume, target)?, None)
+            MemberFault::Process(action @ (ProcessAction::Restart | ProcessAction::Resume), target, _) => {
+                (self.bring_back(action == ProcessAction::Resume, target)?, None)
             }
-            MemberFault::Process(verb, target, length) => (self.take_down(verb, target, length)?, length),
+            MemberFault::Process(action, target, length) => (self.take_down(action, target, length)?, length),
         };
-        Ok(length.map_or(done.clone(), |length| format!("{done} for {length}")))
+        Ok(length.map_or(description.clone(), |length| format!("{description} for {length}")))
     }
 
     fn end_of(&mut self, length: Option<Nanos>) -> Time {
         length.map_or(Time::NEVER, |length| self.clock.now() + length)
     }
 
-    fn take_down(&mut self, verb: DevCommand, target: Target, length: Option<Nanos>) -> Result<String, String> {
+    fn take_down(&mut self, action: ProcessAction, target: Target, length: Option<Nanos>) -> Result<String, String> {
         let mut ids = self.resolve(target, &BTreeSet::new())?;
         let named = names(&ids);
-        ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && verb == DevCommand::Crash));
+        ids.retain(|id| self.outages.get(id).is_none_or(|outage| outage.is_pause && action == ProcessAction::Crash));
         for &id in &ids {
             let member = self.cluster.get_mut(id);
-            match verb {
-                DevCommand::Crash => _ = member.kill(),
-                DevCommand::Stop => _ = member.stop(),
+            match action {
+                ProcessAction::Crash => _ = member.kill(),
+                ProcessAction::Stop => _ = member.stop(),
                 _ => member.signal(Signal::STOP).map_err(|error| error.to_string())?,
             }
             let until = self.end_of(length);
-            self.outages.insert(id, Outage { is_pause: verb == DevCommand::Pause, target, until });
+            self.outages.insert(id, Outage { is_pause: action == ProcessAction::Pause, target, until });
         }
-        match verb {
+        match action {
             _ if ids.is_empty() => Err(format!("{named}: down or paused already")),
-            DevCommand::Crash => Ok(format!("{} crashed", names(&ids))),
-            DevCommand::Stop => Ok(format!("{} stopped", names(&ids))),
+            ProcessAction::Crash => Ok(format!("{} crashed", names(&ids))),
+            ProcessAction::Stop => Ok(format!("{} stopped", names(&ids))),
             _ => Ok(format!("{} paused", names(&ids))),
         }
     }
 
-    /// A role means the member that had it when it went down.
+    /// Resumes paused members if `is_pause` is set, and otherwise restarts stopped ones. A role such as `leader` means
+    /// the member that was taken down under that name.
     fn bring_back(&mut self, is_pause: bool, target: Target) -> Result<String, String> {
         let outages = self.outages.iter().filter(|(_, outage)| outage.is_pause == is_pause);
         let candidates = Vec::from_iter(outages.map(|(id, _)| *id));
-        let is_meant = |id: &u8| [Target::Others, Target::Member(*id), self.outages[id].target].contains(&target);
-        let ids = Vec::from_iter(candidates.iter().copied().filter(is_meant));
+        let is_selected = |id: &u8| [Target::Others, Target::Member(*id), self.outages[id].target].contains(&target);
+        let ids = Vec::from_iter(candidates.iter().copied().filter(is_selected));
         if ids.is_empty() {
             let state = if is_pause { "paused" } else { "down" };
             return Err(match candidates.is_empty() {
@@ -251,7 +252,8 @@ impl Members {
             self.end_outage(id).map_err(|error| error.message)?;
         }
         for &id in &ids {
-            let has_settled = |it: &Self| (it.outages.contains_key(&id) || it.leader_of(id).is_some()).then_some(());
+            let has_settled =
+                |members: &Self| (members.outages.contains_key(&id) || members.leader_of(id).is_some()).then_some(());
             if self.wait_for("", has_settled).is_err() || self.outages.contains_key(&id) {
                 return Err(format!("n{id} does not answer: {}", self.cluster.get(id).last_log_line()));
             }
@@ -260,13 +262,15 @@ impl Members {
     }
 
     fn partition(&mut self, groups: &[Vec<Target>], length: Option<Nanos>) -> Result<String, String> {
-        let words = groups.iter().enumerate().flat_map(|(side, group)| group.iter().map(move |word| (side, *word)));
-        let mut words = Vec::from_iter(words);
+        let targets =
+            groups.iter().enumerate().flat_map(|(side, group)| group.iter().map(move |target| (side, *target)));
+        let mut targets = Vec::from_iter(targets);
         let mut sides = vec![Vec::new(); groups.len()];
-        words.sort_by_key(|(_, word)| (*word == Target::Others, *word == Target::Follower));
+        // Resolve `follower` after the named members and `rest` last, because both exclude the members already taken.
+        targets.sort_by_key(|(_, target)| (*target == Target::Others, *target == Target::Follower));
         let mut taken = BTreeSet::new();
-        for (side, word) in words {
-            for id in self.resolve(word, &taken)? {
+        for (side, target) in targets {
+            for id in self.resolve(target, &taken)? {
                 if !taken.insert(id) {
                     return Err(format!("n{id} is named twice"));
                 }

@@ -1,7 +1,7 @@
 //! `ios dev`: runs a whole cluster on this machine, for development and tests.
 //!
 //! Every member is a separate process, and reaches the others through a relay in this one. So a fault can crash, pause
-//! or cut off a member. All members stop when `ios dev` ends.
+//! or cut off a member. All members stop when `ios dev` exits.
 
 mod control;
 mod faults;
@@ -126,15 +126,15 @@ impl DevCluster {
         };
         let nodes = dev.nodes.unwrap_or(u8::try_from(member_count).expect("no file has so many members"));
         if u16::from(nodes) > PEER_PORT_OFFSET {
-            let why =
+            let message =
                 format!("a local cluster has at most {PEER_PORT_OFFSET} members, not {nodes}; choose fewer with -n");
-            return Err(CommandError::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, message));
         }
         let base_port = dev.base_port.unwrap_or(iosdb_config::CLIENT_PORT);
         if base_port.checked_add(HTTP_PORT_OFFSET + u16::from(nodes)).is_none() {
-            let why =
+            let message =
                 format!("base port {base_port} is too high for {nodes} members; choose a lower one with --base-port");
-            return Err(CommandError::new(Exit::Usage, why));
+            return Err(CommandError::new(Exit::Usage, message));
         }
         let mut command = format!("{} dev -n {nodes}", quoted(&shell_commands::program()));
         if base_port != iosdb_config::CLIENT_PORT {
@@ -148,7 +148,8 @@ impl DevCluster {
             command += " --tls";
             settings += &certificates::tls_table(Path::new(certificates::DIRECTORY));
         }
-        let (addresses, _reserved) = Default::default();
+        let addresses = Vec::new();
+        let _reserved = ReservedPorts::default();
         let mut cluster = Self { nodes, base_port, settings, command, addresses, _reserved, has_tls: dev.tls };
         if dev.is_throwaway() && dev.base_port.is_none() {
             (cluster.addresses, cluster._reserved) = Addresses::reserve(nodes)?;
@@ -189,20 +190,20 @@ impl DevCluster {
     /// because a cluster with existing data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
-        let mut why = format!(
+        let mut message = format!(
             "port {taken} of this machine is in use, perhaps by another `ios dev`. Stop that process; to find it: {}",
             shell_commands::find_listener(taken)
         );
         let max_base = u16::MAX - HTTP_PORT_OFFSET - u16::from(self.nodes);
         let mut other_bases = (self.base_port..max_base).step_by(100).skip(1);
         if !has_data && let Some(other) = other_bases.find(|base| self.ports(*base).all(|port| is_free(&port))) {
-            why += &format!(
+            message += &format!(
                 ". Or use other ports: {} dev -n {} --base-port {other}",
                 shell_commands::program(),
                 self.nodes
             );
         }
-        Err(CommandError::new(Exit::Usage, why))
+        Err(CommandError::new(Exit::Usage, message))
     }
 }
 
@@ -236,15 +237,16 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
 }
 
 fn create_data(data: &Path) -> Result<PathBuf, CommandError> {
-    // The members get their directories and settings by paths in there, which its owner could redirect.
+    // Root must not run a cluster in another user's directory: the members get their data and settings by paths in it,
+    // which its owner could redirect.
     if let Some(owner) = Owner::to_preserve_as_root(data) {
         let command = shell_commands::as_user(owner, &shell_commands::own_command());
-        let why = format!("directory {} belongs to {owner}. Run this as that user: {command}", data.display());
-        return Err(CommandError::new(Exit::Usage, why));
+        let message = format!("directory {} belongs to {owner}. Run this as that user: {command}", data.display());
+        return Err(CommandError::new(Exit::Usage, message));
     }
-    let failed = |error| CommandError::system(&format!("make {}", data.display()), error);
-    fs::create_dir_all(data).map_err(failed)?;
-    std::path::absolute(data).map_err(failed)
+    let to_error = |error| CommandError::system(&format!("make {}", data.display()), error);
+    fs::create_dir_all(data).map_err(to_error)?;
+    std::path::absolute(data).map_err(to_error)
 }
 
 struct Run<'a> {
@@ -273,13 +275,13 @@ impl Run<'_> {
         let control = &Control::listen(self.scratch, launcher.is_some())?;
         let log = self.global.log.as_deref().unwrap_or("info").to_owned();
         let peers = self.cluster.addresses.iter().map(|member| member.peer).collect();
-        let startup_options = MemberOptions {
+        let member_options = MemberOptions {
             log,
             faults: self.faults.as_ref().and_then(Faults::variable),
             shares_terminal: launcher.is_none(),
             has_stop_signal: events.has_stop_signal.clone(),
         };
-        let members = self.members.insert(Members::start(local, peers, startup_options)?);
+        let members = self.members.insert(Members::start(local, peers, member_options)?);
         self.faults.iter_mut().try_for_each(|faults| faults.open_logs(&members.cluster))?;
         let mut supervisor = Supervisor { started_at: None, members, control, events, faults: self.faults.as_mut() };
         let local = &supervisor.members.cluster;
@@ -295,7 +297,8 @@ impl Run<'_> {
             (control::VARIABLE, control.path.clone().into()),
         ];
         for names in [["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"], ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"]] {
-            // An empty value hides the files of another cluster.
+            // An inherited variable is overridden even with an empty value, so that the command does not use the TLS
+            // files of another cluster.
             let files = names.into_iter().zip(client_files.clone().unwrap_or_default().map(OsString::from));
             variables.extend(files.filter(|(name, file)| !file.is_empty() || std::env::var_os(name).is_some()));
         }
@@ -305,15 +308,16 @@ impl Run<'_> {
     /// Stops all members, and removes the temporary directory unless somebody may need the data in it.
     fn shut_down(&mut self) {
         let is_temporary = self.dev.data.is_none();
-        let is_alone = self.dev.command.is_empty();
+        let has_no_command = self.dev.command.is_empty();
         let has_started = self.members.is_some();
-        // Dropping the members kills them, which is quicker, and enough for data that nobody will see.
+        // The members of a throwaway cluster are just dropped, which kills them. That is faster than a clean stop, and
+        // their data is deleted anyway.
         let first_failed = self.members.take().filter(|_| !self.dev.is_throwaway()).and_then(|mut members| {
             members.stop();
             members.first_failed
         });
         let root = quoted(&self.root.display().to_string());
-        let again = format!("to start the cluster again:  {} --data {root}", self.cluster.command);
+        let restart_hint = format!("to start the cluster again:  {} --data {root}", self.cluster.command);
         // The locks keep members from starting while their data is being deleted.
         let outcome = match (&scratch::lock(self.scratch), first_failed.filter(|_| is_temporary)) {
             (Err(DirectoryError::Locked { path, .. }), _) => {
@@ -322,16 +326,16 @@ impl Run<'_> {
             }
             (Err(error), _) => Err(error.to_string()),
             (Ok(_), Some(id)) => Err(format!(
-                "n{id} did not stop cleanly, so the data is kept\n{again}\nto delete the data:  rm -r {root}"
+                "n{id} did not stop cleanly, so the data is kept\n{restart_hint}\nto delete the data:  rm -r {root}"
             )),
             (Ok(_), None) => fs::remove_dir_all(self.scratch)
                 .map_err(|error| format!("{} cannot be deleted: {error}", self.scratch.display())),
         };
         match outcome {
-            Err(why) => notice(format_args!("stopped; {why}")),
-            Ok(()) if !has_started || !is_alone => {}
+            Err(reason) => notice(format_args!("stopped; {reason}")),
+            Ok(()) if !has_started || !has_no_command => {}
             Ok(()) if is_temporary => notice("stopped; the temporary data is removed"),
-            Ok(()) => notice(format_args!("stopped; {again}")),
+            Ok(()) => notice(format_args!("stopped; {restart_hint}")),
         }
     }
 }
@@ -424,7 +428,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ios.toml");
         let dev = |nodes: u8| {
-            let (settings, command, addresses, _reserved) = Default::default();
+            let settings = String::new();
+            let command = String::new();
+            let addresses = Vec::new();
+            let _reserved = ReservedPorts::default();
             let cluster =
                 DevCluster { nodes, base_port: 9000, settings, command, addresses, _reserved, has_tls: false };
             DevCluster { addresses: cluster.fixed_addresses(), ..cluster }

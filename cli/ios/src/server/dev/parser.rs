@@ -1,4 +1,4 @@
-//! Faults of members, in the words of scenarios.
+//! Parses the fault commands of `ios dev`, which have the same syntax as the faults in the simulator's scenarios.
 
 use crate::options::duration;
 use iosdb_core::Nanos;
@@ -10,14 +10,15 @@ pub const EXAMPLES: &str =
 pub enum Target {
     Member(u8),
     Leader,
-    /// The running member with the lowest id that does not lead. In a partition, each mention is another one.
+    /// The running member with the lowest id that does not lead. In a partition, each `follower` stands for a different
+    /// member.
     Follower,
-    /// `all`, or in a partition `rest`: the members that no other word names.
+    /// `all`, or in a partition `rest`: the members that are not named otherwise.
     Others,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DevCommand {
+pub enum ProcessAction {
     Crash,
     Stop,
     Restart,
@@ -25,10 +26,10 @@ pub enum DevCommand {
     Resume,
 }
 
-/// With a span, the fault ends by itself after that time.
+/// A parsed fault command. If it has a duration, the fault is healed automatically after that time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberFault {
-    Process(DevCommand, Target, Option<Nanos>),
+    Process(ProcessAction, Target, Option<Nanos>),
     Partition(Vec<Vec<Target>>, Option<Nanos>),
     Heal,
 }
@@ -38,15 +39,16 @@ impl MemberFault {
         let line = line.replace('|', " | ");
         let mut words = Vec::from_iter(line.split_whitespace());
         let length = words.pop_if(|word| word.starts_with("for="));
-        let length = length.map(|word| duration(&word[4..]).map_err(|why| format!("{word}: {why}"))).transpose()?;
+        let length =
+            length.map(|word| duration(&word[4..]).map_err(|reason| format!("{word}: {reason}"))).transpose()?;
         let (name, members) = words.split_first().unwrap_or((&"", &[]));
-        let verb = match *name {
+        let action = match *name {
             "restart" | "resume" | "heal" if length.is_some() => return Err(format!("`{name}` takes no `for=`")),
-            "crash" => DevCommand::Crash,
-            "stop" => DevCommand::Stop,
-            "restart" => DevCommand::Restart,
-            "pause" => DevCommand::Pause,
-            "resume" => DevCommand::Resume,
+            "crash" => ProcessAction::Crash,
+            "stop" => ProcessAction::Stop,
+            "restart" => ProcessAction::Restart,
+            "pause" => ProcessAction::Pause,
+            "resume" => ProcessAction::Resume,
             "heal" if members.is_empty() => return Ok(Self::Heal),
             "heal" => return Err("`heal` takes no member: it ends all partitions".to_owned()),
             "partition" => {
@@ -60,7 +62,7 @@ impl MemberFault {
             _ => return Err(format!("`{name}` is not a fault of members. The faults are, for example: {EXAMPLES}")),
         };
         match members {
-            [word] => Ok(Self::Process(verb, target(word, "all", nodes)?, length)),
+            [word] => Ok(Self::Process(action, target(word, "all", nodes)?, length)),
             _ => Err(format!("`{name}` takes one of these: {}", choices("all", nodes))),
         }
     }
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_word_gets_the_right_ones() {
+    fn an_invalid_fault_command_lists_the_valid_choices() {
         EXAMPLES.split(", ").for_each(|line| _ = MemberFault::parse(line, 2).unwrap());
         for (line, hint) in [
             ("kill n0", EXAMPLES),

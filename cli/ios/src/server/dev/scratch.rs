@@ -1,7 +1,7 @@
 //! The private directory of one `ios dev`, with its socket and, unless `--data` is given, the files of the members.
 //!
-//! A second process, the *janitor*, removes the directory if `ios dev` is killed. Its standard input names the
-//! directory, and ends with `ios dev`.
+//! A second process, the *janitor*, removes the directory if `ios dev` is killed. It reads the directory's path from
+//! its standard input, which is closed when `ios dev` exits.
 
 use crate::{
     children::program::own_path,
@@ -24,10 +24,10 @@ use std::{
 };
 
 pub const NAME: &str = "ios-dev";
-/// A member ends within this time after its parent.
+/// A member exits within this time after its parent.
 const STOP_TIMEOUT: Nanos = Nanos::secs(25);
 
-/// Dropping this keeps the directory.
+/// The directory and its janitor. Dropping this value kills the janitor, and does not remove the directory.
 pub struct Scratch {
     pub path: PathBuf,
     janitor: Child,
@@ -39,10 +39,10 @@ impl Scratch {
         let path = temp_dir::create(&std::env::temp_dir(), NAME)?;
         janitor.args(["dev", "janitor"]).process_group(0);
         let janitor = janitor.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let tell = |janitor: Child| {
+        let send_path = |janitor: Child| {
             janitor.stdin.as_ref().expect("it is a pipe").write_all(path.as_os_str().as_bytes()).map(|()| janitor)
         };
-        let janitor = janitor.and_then(tell).map_err(|error| CommandError::system("start a process", error))?;
+        let janitor = janitor.and_then(send_path).map_err(|error| CommandError::system("start a process", error))?;
         Ok(Self { path, janitor })
     }
 }
@@ -68,7 +68,8 @@ pub fn run_janitor() -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let deadline = clock.now() + STOP_TIMEOUT;
     while clock.now() < deadline {
-        // A member that has just been started has no lock yet, and may create its directory again.
+        // Sleep before each check, because a member that has just been started holds no lock yet, and may create its
+        // directory again.
         #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
         std::thread::sleep(Nanos::millis(200).into());
         if !root.exists() {

@@ -1,4 +1,4 @@
-//! The loop of `ios dev`: waits for the cluster, runs the command, and injects faults until the end.
+//! The main loop of `ios dev`: waits until the cluster serves, runs the user's command, and injects faults meanwhile.
 
 use super::{
     control::{self, Control, Request},
@@ -25,7 +25,7 @@ use std::{
     },
 };
 
-/// A command is not started if the cluster takes longer than this.
+/// The user's command is not started if the cluster takes longer than this to serve.
 const START_TIMEOUT: Nanos = Nanos::secs(60);
 
 enum Event {
@@ -36,12 +36,12 @@ enum Event {
 pub struct Events {
     sender: Sender<Event>,
     receiver: Receiver<Event>,
-    /// Whether a signal to stop waits among the events.
+    /// Whether a stop signal is waiting among the events.
     pub has_stop_signal: Arc<AtomicBool>,
 }
 
 impl Events {
-    /// From now on, no signal ends this process before it has cleaned up.
+    /// Installs the signal handlers. From now on, no signal terminates this process before it has cleaned up.
     pub fn new() -> Result<Self, CommandError> {
         let (sender, receiver) = channel();
         let has_stop_signal = Arc::<AtomicBool>::default();
@@ -77,7 +77,7 @@ impl Supervisor<'_> {
         }
         line(format_args!("ready: n{leader} leads"))?;
         while !matches!(self.next_event(), Some(Event::Signal(signal)) if is_stop(signal)) {}
-        self.sum_up(false);
+        self.print_summary(false);
         Ok(0)
     }
 
@@ -88,11 +88,13 @@ impl Supervisor<'_> {
             return Ok(128 + signal);
         }
         let sender = self.events.sender.clone();
-        let command = launcher.start(variables, Deadline::NEVER, move |it| drop(sender.send(Event::Command(it))))?;
+        let command =
+            launcher.start(variables, Deadline::NEVER, move |event| drop(sender.send(Event::Command(event))))?;
         let mut is_stopping = false;
         loop {
             match self.next_event() {
-                // The command may ignore the first signal.
+                // The first stop signal is only forwarded, and the command may ignore it. A second one stops the
+                // command by force.
                 Some(Event::Signal(signal)) if is_stop(signal) && std::mem::replace(&mut is_stopping, true) => {
                     command.stop(GRACE_MAX);
                 }
@@ -102,7 +104,7 @@ impl Supervisor<'_> {
                     return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
                 }
                 Some(Event::Command(CommandEvent::Ended(exit))) => {
-                    self.sum_up(exit.code != 0);
+                    self.print_summary(exit.code != 0);
                     return Ok(exit.code);
                 }
                 None => {}
@@ -110,8 +112,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns the leader once all running members follow it, or the signal that has come first. Fails if fewer than
-    /// `needed` members are left.
+    /// Returns the leader once all running members follow it, or the stop signal if one arrives first. Fails if fewer
+    /// than `needed` members are left.
     fn await_service(&mut self, needed: usize, deadline: Time) -> Result<Result<u8, i32>, CommandError> {
         while self.members.clock.now() < deadline {
             match self.next_event() {
@@ -127,12 +129,13 @@ impl Supervisor<'_> {
             }
         }
         let members = self.members.cluster.members().iter();
-        let logs: String = members.map(|it| format!("\nn{}: {}", it.id, it.last_log_line())).collect();
+        let logs: String = members.map(|member| format!("\nn{}: {}", member.id, member.last_log_line())).collect();
         Err(CommandError::new(Exit::Error, format!("not all members serve after {START_TIMEOUT}. They logged:{logs}")))
     }
 
     fn next_event(&mut self) -> Option<Event> {
-        // A signal comes first: Ctrl-C also ends the members, which is no news.
+        // Handle signals before checking the members: Ctrl-C also stops the members, which should not be reported as a
+        // failure.
         if let Ok(event) = self.events.receiver.recv_timeout(POLL_INTERVAL) {
             self.events.has_stop_signal.store(false, Ordering::Release);
             return Some(event);
@@ -141,8 +144,8 @@ impl Supervisor<'_> {
         self.print_logged();
         let now = self.elapsed();
         if let Some((kind, line)) = self.faults.as_mut().and_then(|faults| faults.next_due(now))
-            // A fault that was typed may have taken the leader already.
-            && self.members.is_whole()
+            // Skip this fault if another is in effect, because a typed one may have taken down the leader already.
+            && self.members.has_no_faults()
             && self.inject(line).is_ok()
         {
             self.faults.iter_mut().for_each(|faults| faults.count(kind));
@@ -151,7 +154,7 @@ impl Supervisor<'_> {
             let result = self.inject(&line);
             match (sender, result) {
                 (Some(sender), result) => control::respond(sender, &result),
-                (None, Err(why)) => notice(why),
+                (None, Err(reason)) => notice(reason),
                 (None, Ok(_)) => {}
             }
         }
@@ -160,7 +163,7 @@ impl Supervisor<'_> {
 
     fn inject(&mut self, line: &str) -> Result<String, String> {
         let fault = MemberFault::parse(line, self.members.cluster.ids().end)?;
-        self.members.inject(&fault).inspect(|done| self.print(done))
+        self.members.inject(&fault).inspect(|description| self.print(description))
     }
 
     fn print_logged(&mut self) {
@@ -169,7 +172,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn sum_up(&mut self, has_failed: bool) {
+    fn print_summary(&mut self, has_failed: bool) {
         self.print_logged();
         self.faults.iter().for_each(|faults| notice(faults.summary(has_failed)));
     }
