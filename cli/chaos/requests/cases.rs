@@ -1,18 +1,18 @@
-//! The product of requests, shapes and callers.
+//! The cases of the search for costly requests: every combination of a request, a shape and a caller.
 
 use crate::{
     etcd, floods, frames, native,
-    request::{Door, Request, Shape},
+    parameters::StateParameters,
+    request::{Interface, Request, Shape},
     routes,
-    scene::Scene,
     users::Caller,
 };
 use std::{fmt, sync::LazyLock};
 
-/// The requests that harm the state come last.
+/// All requests, ordered by [`Effect`](crate::Effect), so that those which destroy the state come last.
 pub static REQUESTS: LazyLock<Vec<Request>> = LazyLock::new(|| {
-    let doors = [native::requests(), etcd::requests(Door::Grpc), etcd::requests(Door::Json)];
-    let mut all: Vec<Request> = doors
+    let tables = [native::requests(), etcd::requests(Interface::Grpc), etcd::requests(Interface::Json)];
+    let mut all: Vec<Request> = tables
         .into_iter()
         .flatten()
         .chain(routes::requests())
@@ -23,6 +23,7 @@ pub static REQUESTS: LazyLock<Vec<Request>> = LazyLock::new(|| {
     all
 });
 
+/// A request, the shape in which it is sent, and the caller who sends it.
 #[derive(Clone, Copy)]
 pub struct Case {
     pub request: &'static Request,
@@ -31,16 +32,16 @@ pub struct Case {
 }
 
 impl Case {
-    /// Leaves out the shapes that make no difference to a request.
+    /// Returns all cases. A shape is left out if it gives the same encoding of the request as an earlier shape.
     pub fn all() -> Vec<Self> {
         let mut cases = Vec::new();
-        let scene = Scene::new(32);
+        let parameters = StateParameters::new(32);
         for request in REQUESTS.iter() {
-            let mut known = Vec::new();
+            let mut encodings = Vec::new();
             for shape in [Shape::Once, Shape::Long, Shape::Repeated, Shape::Logged] {
-                let wire = request.encode(&scene, shape);
-                if !known.contains(&wire) {
-                    known.push(wire);
+                let encoded = request.encode(&parameters, shape);
+                if !encodings.contains(&encoded) {
+                    encodings.push(encoded);
                     cases.extend(Caller::ALL.map(|caller| Self { request, shape, caller }));
                 }
             }
@@ -51,6 +52,6 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}, {:?}, {}, {:?}", self.caller, self.request.door, self.request.name, self.shape)
+        write!(f, "{:?}, {:?}, {}, {:?}", self.caller, self.request.interface, self.request.name, self.shape)
     }
 }

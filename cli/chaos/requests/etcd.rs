@@ -1,8 +1,8 @@
-//! The requests of `methods.txt`, in gRPC and in JSON.
+//! The etcd requests that `methods.txt` lists, encoded for gRPC and for the JSON gateway.
 
 use crate::{
-    request::{Door, Effect, Request, Shape, Wire},
-    scene::Scene,
+    parameters::StateParameters,
+    request::{Effect, EncodedRequest, Interface, Request, Shape},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use iosdb_gateway::{METHODS, messages::DEFINITIONS};
@@ -10,15 +10,17 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use serde_json::Deserializer;
 
-/// Three nested lists of this length are within etcd's limit of 128 operations.
+/// The most operations in one branch of a transaction. Three nested lists of this length are within etcd's limit of 128
+/// operations.
 const LIST_MAX: usize = 40;
 
-/// Whether the call has become a transaction, and its messages as JSON.
-fn body(method: &MethodDescriptor, fields: &str, scene: &Scene, shape: Shape) -> (bool, String) {
+/// Builds the messages of a call as JSON. To repeat a KV request, this wraps its copies in a transaction. The first
+/// result says whether that has happened, because the caller must then use the method `KV/Txn`.
+fn body(method: &MethodDescriptor, fields: &str, parameters: &StateParameters, shape: Shape) -> (bool, String) {
     let template = format!("{{{}}}", fields.replace("<RANGE>", r#""key":"<PREFIX>","range_end":"<END>""#));
-    let fill = |template: &str, number| scene.fill(template, number, |text| BASE64_STANDARD.encode(text));
+    let fill = |template: &str, number| parameters.fill(template, number, |text| BASE64_STANDARD.encode(text));
     let once = fill(&template, 0);
-    let repeated = (0..scene.repeats(once.len())).map(|number| fill(&template, number));
+    let repeated = (0..parameters.repeats(once.len())).map(|number| fill(&template, number));
     let (field, is_read) = match (shape, method.name()) {
         (Shape::Once | Shape::Long, _) => return (false, once),
         (_, "Range") => ("range", true),
@@ -38,6 +40,7 @@ fn body(method: &MethodDescriptor, fields: &str, scene: &Scene, shape: Shape) ->
     (true, transaction(&list))
 }
 
+/// Converts a sequence of JSON messages to protobuf.
 fn protobuf(method: &MethodDescriptor, body: &str) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     let mut reader = Deserializer::from_str(body);
@@ -51,7 +54,7 @@ fn protobuf(method: &MethodDescriptor, body: &str) -> Vec<Vec<u8>> {
 #[derive(Clone)]
 struct Method {
     path: &'static str,
-    /// The health service has no definition.
+    /// `None` for the health service, which is not among the gateway's protobuf definitions.
     definition: Option<MethodDescriptor>,
 }
 
@@ -60,10 +63,13 @@ impl Method {
         let path = METHODS.iter().find(|path| path.ends_with(&format!(".{name}")));
         let path = path.unwrap_or_else(|| panic!("{name} is not a method"));
         let (service, method) = path[1..].split_once('/').expect("a path has two parts");
-        let definition = pool.get_service_by_name(service).and_then(|it| it.methods().find(|it| it.name() == method));
+        let definition = pool
+            .get_service_by_name(service)
+            .and_then(|service| service.methods().find(|candidate| candidate.name() == method));
         Self { path, definition }
     }
 
+    /// The path of this method in the JSON gateway, if it has one.
     fn json_path(&self) -> Option<String> {
         let definition = self.definition.as_ref()?;
         let options = definition.options();
@@ -72,36 +78,40 @@ impl Method {
         Some(path).filter(|path| !path.is_empty())
     }
 
-    fn encode(&self, door: Door, fields: &str, scene: &Scene, shape: Shape) -> Wire {
-        let Some(definition) = &self.definition else { return Wire::Grpc { path: self.path, messages: vec![vec![]] } };
-        let (is_transaction, body) = body(definition, fields, scene, shape);
+    fn encode(&self, interface: Interface, fields: &str, parameters: &StateParameters, shape: Shape) -> EncodedRequest {
+        let Some(definition) = &self.definition else {
+            return EncodedRequest::Grpc { path: self.path, messages: vec![vec![]] };
+        };
+        let (is_transaction, body) = body(definition, fields, parameters, shape);
         let method = if is_transaction { &Self::find(definition.parent_pool(), "KV/Txn") } else { self };
-        match method.json_path().filter(|_| door == Door::Json) {
-            Some(path) => Wire::Http { line: format!("POST {path}"), body: body.into(), is_monitoring: false },
+        match method.json_path().filter(|_| interface == Interface::Json) {
+            Some(path) => {
+                EncodedRequest::Http { line: format!("POST {path}"), body: body.into(), is_monitoring: false }
+            }
             None => {
                 let messages = protobuf(method.definition.as_ref().expect("both methods are defined"), &body);
-                Wire::Grpc { path: method.path, messages }
+                EncodedRequest::Grpc { path: method.path, messages }
             }
         }
     }
 }
 
-pub fn requests(door: Door) -> Vec<Request> {
+pub fn requests(interface: Interface) -> Vec<Request> {
     let pool = DescriptorPool::decode(DEFINITIONS).expect("a test of the gateway checks the definitions");
     let request = |line: &'static str| {
         let (name, effect, fields) = match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
-            [name, "", fields] => (name, Effect::Answers, fields),
+            [name, "", fields] => (name, Effect::Responds, fields),
             [name, "waits", fields] => (name, Effect::Waits, fields),
             [name, "destroys", fields] => (name, Effect::Destroys, fields),
             [name, "disables", fields] => (name, Effect::Disables, fields),
             _ => panic!("not a row of methods.txt: {line}"),
         };
         let method = Method::find(&pool, name.split(' ').next()?);
-        (door == Door::Grpc || method.json_path().is_some()).then(|| Request {
-            door,
+        (interface == Interface::Grpc || method.json_path().is_some()).then(|| Request {
+            interface,
             name: name.to_owned(),
             effect,
-            encode: Box::new(move |scene, shape| method.encode(door, fields, scene, shape)),
+            encode: Box::new(move |parameters, shape| method.encode(interface, fields, parameters, shape)),
         })
     };
     include_str!("methods.txt").lines().filter(|line| !line.starts_with('#')).filter_map(request).collect()

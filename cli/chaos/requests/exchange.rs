@@ -1,4 +1,5 @@
-//! Sends requests without blocking, and counts their answers. Nothing is retried or paced, unlike in a real client.
+//! Sends requests without blocking, and counts their responses. Unlike a real client, this neither retries nor paces
+//! requests.
 
 use bytes::{Buf, Bytes};
 use iosdb_core::{
@@ -18,7 +19,7 @@ use std::{
 };
 
 const TIMEOUT: Nanos = Nanos::secs(10);
-/// A longer reply is neither kept nor checked for a refusal.
+/// A response with a longer payload is counted as a success, without being stored or checked for a rejection.
 const SHORT_BYTES: usize = 512;
 
 pub fn pause(length: Nanos) {
@@ -28,7 +29,7 @@ pub fn pause(length: Nanos) {
 
 pub(crate) enum Protocol {
     Native(Box<(FrameReader<ClientResponse>, SmallPayloads)>),
-    /// Each call comes with whether it has been answered.
+    /// The client, and each open call with a flag that is set once the call has received a response.
     Grpc(Box<Client>, Vec<(ClientCall, bool)>),
     Http,
 }
@@ -37,7 +38,7 @@ struct Link {
     socket: TcpStream,
     protocol: Protocol,
     unsent: Bytes,
-    unanswered: usize,
+    pending_responses: usize,
 }
 
 /// Requests in progress. Dropping this resets their connections.
@@ -45,11 +46,11 @@ struct Link {
 pub struct Exchange {
     links: Vec<Link>,
     pub received_bytes: usize,
-    /// The number of answers that are not refusals.
+    /// The number of responses that are not rejections.
     pub successes: usize,
-    /// The text of the latest refusal.
+    /// The text of the latest rejection.
     pub rejection: Option<String>,
-    /// The short native responses.
+    /// The native responses whose payload has at most `SHORT_BYTES` bytes.
     pub responses: Vec<ClientResponse>,
     /// The latest message of a gRPC call.
     pub(crate) message: Bytes,
@@ -58,41 +59,49 @@ pub struct Exchange {
 impl Exchange {
     pub(crate) fn connect(
         &mut self,
-        to: SocketAddr,
+        address: SocketAddr,
         protocol: Protocol,
         unsent: Bytes,
-        unanswered: usize,
+        pending_responses: usize,
     ) -> io::Result<()> {
-        let socket = TcpStream::connect_timeout(&to, TIMEOUT.into())?;
-        // Ports in TIME_WAIT would run out.
+        let socket = TcpStream::connect_timeout(&address, TIMEOUT.into())?;
+        // Reset the connection on close. Otherwise the many sockets in TIME_WAIT would use up the local ports.
         set_socket_linger(&socket, Some(Duration::ZERO))?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
-        self.links.push(Link { socket, protocol, unsent, unanswered });
+        self.links.push(Link { socket, protocol, unsent, pending_responses });
         Ok(())
     }
 
-    /// Queues requests on the native connection, and forgets the earlier answers.
-    pub(crate) fn queue(&mut self, requests: impl Iterator<Item = ClientRequest>, answers: usize) -> io::Result<()> {
+    /// Queues requests on the native connection, and discards the earlier responses. `expected_responses` is the number
+    /// of responses to wait for.
+    pub(crate) fn queue(
+        &mut self,
+        requests: impl Iterator<Item = ClientRequest>,
+        expected_responses: usize,
+    ) -> io::Result<()> {
         let mut encoder = Encoder::default();
         let mut bytes = Vec::new();
         for request in requests {
             encoder.encode(&request).map_err(io::Error::other)?.iter().for_each(|chunk| bytes.extend_from_slice(chunk));
         }
         let link = self.links.pop().ok_or(ErrorKind::ConnectionReset)?;
-        *self = Self { links: vec![Link { unsent: bytes.into(), unanswered: answers, ..link }], ..Self::default() };
+        *self = Self {
+            links: vec![Link { unsent: bytes.into(), pending_responses: expected_responses, ..link }],
+            ..Self::default()
+        };
         Ok(())
     }
 
-    /// Whether each request has got the beginning of an answer, or has lost its connection.
-    pub fn has_response(&self) -> bool {
-        self.links.iter().all(|link| link.unanswered == 0)
+    /// Whether each request has received at least the beginning of a response, or has lost its connection.
+    pub fn has_all_responses(&self) -> bool {
+        self.links.iter().all(|link| link.pending_responses == 0)
     }
 
     pub fn await_responses(&mut self) -> io::Result<()> {
         let mut clock = Clock::default();
         let start = clock.now();
-        while !self.has_response() {
+        while !self.has_all_responses() {
             let waited = clock.now().since(start);
             if waited > TIMEOUT {
                 return Err(ErrorKind::TimedOut.into());
@@ -103,20 +112,21 @@ impl Exchange {
         Ok(())
     }
 
-    /// Writes what the sockets take, and reads once from each. Returns whether any bytes moved.
+    /// Reads once from each socket, and writes as much as the socket accepts. Returns whether any bytes were
+    /// transferred.
     pub fn run_iteration(&mut self) -> bool {
         let mut links = std::mem::take(&mut self.links);
-        let mut moved = 0;
+        let mut transferred = 0;
         let mut buffer = [0; 64 << 10];
         links.retain_mut(|link| {
             let result = self.receive(link, &mut buffer).and_then(|received| Ok(received + link.send()?));
             if let Err(error) = &result {
                 self.rejection.get_or_insert_with(|| error.to_string());
             }
-            result.map(|bytes| moved += bytes).is_ok()
+            result.map(|bytes| transferred += bytes).is_ok()
         });
         self.links = links;
-        moved > 0
+        transferred > 0
     }
 
     fn receive(&mut self, link: &mut Link, buffer: &mut [u8]) -> io::Result<usize> {
@@ -127,9 +137,9 @@ impl Exchange {
         };
         self.received_bytes += length;
         let mut bytes = &buffer[..length];
-        let is_first = link.unanswered > 0;
-        let mut count = |rejection: Option<String>| {
-            link.unanswered = link.unanswered.saturating_sub(1);
+        let is_first = link.pending_responses > 0;
+        let mut count_response = |rejection: Option<String>| {
+            link.pending_responses = link.pending_responses.saturating_sub(1);
             self.successes += usize::from(rejection.is_none());
             self.rejection = rejection.or(self.rejection.take());
         };
@@ -137,9 +147,9 @@ impl Exchange {
             Protocol::Native(reader) => {
                 while let Some(response) = reader.0.read(&mut bytes, &mut reader.1).map_err(io::Error::other)? {
                     if response.payload_len() > SHORT_BYTES {
-                        count(None);
+                        count_response(None);
                     } else if !response.is_announcement() {
-                        count(rejection_in(&response));
+                        count_response(rejection_in(&response));
                         self.responses.push(response);
                     }
                 }
@@ -150,7 +160,7 @@ impl Exchange {
                 calls.retain_mut(|(call, has_response)| {
                     while let Poll::Ready(result) = call.poll_encoded() {
                         if !std::mem::replace(has_response, true) {
-                            count(result.as_ref().err().map(ToString::to_string));
+                            count_response(result.as_ref().err().map(ToString::to_string));
                         }
                         let Ok(Some(message)) = result else { return false };
                         self.message = message;
@@ -160,7 +170,9 @@ impl Exchange {
             }
             Protocol::Http if is_first => {
                 let text = String::from_utf8_lossy(&bytes[..length.min(SHORT_BYTES)]);
-                count((!text.starts_with("HTTP/1.1 200")).then(|| text.lines().last().unwrap_or_default().to_owned()));
+                count_response(
+                    (!text.starts_with("HTTP/1.1 200")).then(|| text.lines().last().unwrap_or_default().to_owned()),
+                );
             }
             Protocol::Http => {}
         }
@@ -189,7 +201,7 @@ fn rejection_in(response: &ClientResponse) -> Option<String> {
         ClientResponse::Rejected { rejection, .. } => Some(rejection.to_string()),
         ClientResponse::Read { payload, .. } | ClientResponse::Written { payload, .. } => {
             match Reply::decode(payload) {
-                Ok(Reply::Rejected(why)) => Some(why.to_string()),
+                Ok(Reply::Rejected(reason)) => Some(reason.to_string()),
                 _ => None,
             }
         }

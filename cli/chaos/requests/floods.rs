@@ -1,27 +1,19 @@
-//! Floods that aim at the HTTP libraries, `h2` and `hyper`. None of them needs a user.
+//! Floods of raw frames that attack the HTTP libraries, `h2` and `hyper`. None of them needs authentication.
 
 use crate::{
-    frames::Frames,
-    request::{Door, Effect, Request, Wire},
+    frames::{CONTINUATION, DATA, END_HEADERS, Frames, HEADERS, PING, PRIORITY, RST_STREAM, SETTINGS, WINDOW_UPDATE},
+    request::{Effect, EncodedRequest, Interface, Request},
 };
 
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const PRIORITY: u8 = 2;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-const END_HEADERS: u8 = 4;
+
 /// `POST http://…/`, from the static table of HPACK.
 const POST: &[u8] = b"\x83\x86\x84";
 /// Repeats the newest entry in the dynamic table of HPACK.
 const NEWEST_HEADER: u8 = 0xbe;
 const CHUNKED_HEAD: &str = "POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
 
-/// Builds all bytes of one connection. The argument is the size of the search.
+/// Builds all bytes of one connection. The argument is the size parameter of the search, with which the flood grows.
 type Build = fn(usize) -> Vec<u8>;
 
 const ROWS: &[(&str, Build)] = &[
@@ -66,7 +58,7 @@ const ROWS: &[(&str, Build)] = &[
     ("tiny chunks behind logins", |size| behind_logins(&(CHUNKED_HEAD.to_owned() + &"1\r\na\r\n".repeat(2 * size)))),
 ];
 
-/// Opens calls, and follows each with one more frame.
+/// Opens `count` calls, and follows each with one more frame of type `kind`.
 fn streams_with(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut frames = Frames::new("");
     for stream in (1..).step_by(2).take(count) {
@@ -76,7 +68,7 @@ fn streams_with(count: usize, kind: u8, payload: &[u8]) -> Vec<u8> {
     frames.bytes
 }
 
-/// A string of HPACK that almost fills the dynamic table.
+/// An HPACK string literal that almost fills the dynamic table, which holds 4,096 bytes.
 fn long_string(letter: u8) -> Vec<u8> {
     [vec![0x7f, 0xff, 0x1d], vec![letter; 3966]].concat()
 }
@@ -92,11 +84,12 @@ fn repeated_header(count: usize, name_and_value: &[u8], repeats: usize) -> Vec<u
     frames.bytes
 }
 
-/// While a login waits, `input` piles up. The same login ends at the same time on all connections.
+/// Puts `input` behind three slow logins, so that it piles up while the member checks the passwords. All connections
+/// send the same logins, so their checks finish at the same time.
 fn behind_logins(input: &str) -> Vec<u8> {
     let mut text = String::new();
     for guess in 0..3 {
-        // A member rejects a password at once if it has seen it before.
+        // The passwords differ, because a member rejects a wrong password at once if it has seen it before.
         let password = format!("{guess} {}", input.len());
         let body = format!(r#"{{"name": "root", "password": "{password}"}}"#);
         text += "POST /v3/auth/authenticate HTTP/1.1\r\nHost: localhost\r\n";
@@ -107,9 +100,9 @@ fn behind_logins(input: &str) -> Vec<u8> {
 
 pub fn requests() -> impl Iterator<Item = Request> {
     ROWS.iter().map(|&(name, build)| Request {
-        door: Door::Frames,
+        interface: Interface::Frames,
         name: name.to_owned(),
         effect: Effect::Waits,
-        encode: Box::new(move |scene, _| Wire::Raw(build(scene.size).into())),
+        encode: Box::new(move |parameters, _| EncodedRequest::Raw(build(parameters.size).into())),
     })
 }

@@ -1,49 +1,66 @@
-//! Frames of HTTP/2 that no client library sends.
+//! Sequences of HTTP/2 frames that no client library would send.
 
-use crate::request::{Door, Effect, Request, Wire};
+use crate::request::{Effect, EncodedRequest, Interface, Request};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
+// The frame types of HTTP/2 (RFC 9113).
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
+pub const PRIORITY: u8 = 2;
+pub const RST_STREAM: u8 = 3;
+pub const SETTINGS: u8 = 4;
+pub const PING: u8 = 6;
+pub const WINDOW_UPDATE: u8 = 8;
+pub const CONTINUATION: u8 = 9;
+
+// The flags of frames.
+const ACK: u8 = 1;
+pub const END_HEADERS: u8 = 4;
+
+/// Adds the frames of one attack. The second argument is the size parameter of the search.
 type Build = fn(&mut Frames<'_>, usize);
 
 const ROWS: &[(&str, Build)] = &[
-    ("streams and settings", |frames, n| {
-        frames.calls(n / 4, WATCH, "identity", b"");
-        (0..n / 16).for_each(|number| frames.push(4, 0, 0, &[0, 4, 0, 1, 0, number as u8]));
+    ("streams and settings", |frames, size| {
+        frames.calls(size / 4, WATCH, "identity", b"");
+        (0..size / 16).for_each(|number| frames.push(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, number as u8]));
     }),
-    ("streams and gzip", |frames, n| {
-        frames.calls(n / 4, WATCH, "gzip", b"");
-        frames.calls(1, WATCH, "gzip", &empty_gzip(0).repeat(n / 16));
+    ("streams and gzip", |frames, size| {
+        frames.calls(size / 4, WATCH, "gzip", b"");
+        frames.calls(1, WATCH, "gzip", &empty_gzip(0).repeat(size / 16));
     }),
-    // Reads all keys with different limits, through a window that leaves the end of a reply of 1 MiB unsent.
-    ("unread tails", |frames, n| {
-        frames.push(4, 0, 0, &[0, 4, 0, 16, 0, 0]);
-        frames.push(8, 0, 0, &[0x7f, 0, 0, 0]);
-        for number in 0..n / 32 {
+    // Reads all keys with different limits. The flow control window of 1 MiB leaves the end of each response unsent.
+    ("unread tails", |frames, size| {
+        frames.push(SETTINGS, 0, 0, &[0, 4, 0, 16, 0, 0]);
+        frames.push(WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]);
+        for number in 0..size / 32 {
             let range = [&b"\x0a\x06eve/s/\x12\x06eve/s0\x18"[..], &[0x80 | (number % 8) as u8, 2]].concat();
             frames.calls(1, "/etcdserverpb.KV/Range", "identity", &message(0, &range));
         }
     }),
-    ("empty blocks", |frames, n| frames.calls(n / 64, HEALTH, "gzip", &empty_gzip(1600))),
-    ("long header", |frames, n| frames.calls(n / 4, HEALTH, &"%".repeat(3000), b"")),
-    ("empty messages", |frames, n| frames.calls(n / 32, WATCH, "identity", &[0; 21_000])),
+    ("empty blocks", |frames, size| frames.calls(size / 64, HEALTH, "gzip", &empty_gzip(1600))),
+    ("long header", |frames, size| frames.calls(size / 4, HEALTH, &"%".repeat(3000), b"")),
+    ("empty messages", |frames, size| frames.calls(size / 32, WATCH, "identity", &[0; 21_000])),
     // An unknown field of 512 KiB, and the first byte of the next message.
-    ("trailing byte", |frames, n| {
+    ("trailing byte", |frames, size| {
         let data = [message(0, &[vec![0x7a, 0x80, 0x80, 0x20], vec![0; 1 << 19]].concat()), vec![0]].concat();
-        frames.calls(n / 64, WATCH, "identity", &data);
+        frames.calls(size / 64, WATCH, "identity", &data);
     }),
 ];
 
+/// Adds gRPC's length prefix to a message. `flag` is 1 if the message is compressed.
 fn message(flag: u8, body: &[u8]) -> Vec<u8> {
     [&[flag][..], &(body.len() as u32).to_be_bytes(), body].concat()
 }
 
-/// A compressed message of no bytes, with `groups` times four empty blocks.
+/// A gzip message that decompresses to nothing, and consists of `groups` times four empty deflate blocks.
 fn empty_gzip(groups: usize) -> Vec<u8> {
     message(1, &[&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(groups), &[3], &[0; 9]].concat())
 }
 
+/// Builds the bytes that a client sends on an HTTP/2 connection.
 pub(crate) struct Frames<'a> {
     pub bytes: Vec<u8>,
     token: &'a str,
@@ -51,12 +68,12 @@ pub(crate) struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    /// The beginning of a connection.
+    /// Starts with the connection preface. `token` is the authentication token of all calls.
     pub fn new(token: &'a str) -> Self {
         let mut frames = Self { bytes: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), token, next_stream: 1 };
-        frames.push(4, 0, 0, b"");
+        frames.push(SETTINGS, 0, 0, b"");
         // Acknowledges the member's settings in advance, which opens its windows.
-        frames.push(4, 1, 0, b"");
+        frames.push(SETTINGS, ACK, 0, b"");
         frames
     }
 
@@ -66,7 +83,8 @@ impl<'a> Frames<'a> {
         }
     }
 
-    /// Opens calls, and leaves them open. The first adds its headers to the table of HPACK, and the others index them.
+    /// Opens `count` calls, and leaves them open. The first call adds its headers to HPACK's dynamic table, and the
+    /// others refer to them by index.
     pub fn calls(&mut self, count: usize, path: &str, encoding: &str, data: &[u8]) {
         let string = |text: &str| match text.len().checked_sub(127) {
             None => [&[text.len() as u8], text.as_bytes()].concat(),
@@ -77,16 +95,16 @@ impl<'a> Frames<'a> {
         let mut fields = headers.map(|(name, value)| [vec![0x40], string(name), string(value)].concat()).concat();
         for _ in 0..count {
             let stream = self.next_stream;
-            // The indexes 3 and 6 are POST and http.
-            self.push(1, 4, stream, &[vec![0x83, 0x86], fields].concat());
-            data.chunks(16 << 10).for_each(|chunk| self.push(0, 0, stream, chunk));
+            // The entries 3 and 6 of HPACK's static table are `:method: POST` and `:scheme: http`.
+            self.push(HEADERS, END_HEADERS, stream, &[vec![0x83, 0x86], fields].concat());
+            data.chunks(16 << 10).for_each(|chunk| self.push(DATA, 0, stream, chunk));
             fields = vec![0xc1, 0xc0, 0xbf, 0xbe];
             self.next_stream = stream + 2;
         }
     }
 }
 
-/// All bytes of the connection for a [`Wire::Frames`].
+/// All bytes of the connection for a [`EncodedRequest::Frames`].
 pub fn encode(row: usize, size: usize, token: &str) -> Vec<u8> {
     let mut frames = Frames::new(token);
     ROWS[row].1(&mut frames, size);
@@ -95,9 +113,9 @@ pub fn encode(row: usize, size: usize, token: &str) -> Vec<u8> {
 
 pub fn requests() -> impl Iterator<Item = Request> {
     ROWS.iter().enumerate().map(|(row, (name, _))| Request {
-        door: Door::Frames,
+        interface: Interface::Frames,
         name: (*name).to_owned(),
         effect: Effect::Waits,
-        encode: Box::new(move |scene, _| Wire::Frames { row, size: scene.size }),
+        encode: Box::new(move |parameters, _| EncodedRequest::Frames { row, size: parameters.size }),
     })
 }

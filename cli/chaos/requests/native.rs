@@ -1,8 +1,8 @@
 //! Every message of the native protocol, and every operation of the store.
 
 use crate::{
-    request::{Door, Effect, Request, Shape, Wire},
-    scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
+    parameters::{HASH, LEASE, PREFIX, RANGE, StateParameters, key},
+    request::{Effect, EncodedRequest, Interface, Request, Shape},
 };
 use iosdb_core::{
     Change, ClusterId, ConfigurationSpec, Credentials, Epoch, Index, LeaseId, Nanos, NodeId, Sequence, SessionId,
@@ -21,20 +21,26 @@ use iosdb_store::{
 };
 use std::fmt::Debug;
 
-/// A request, after the words that tell it from others of its variant.
+/// Requests, each with a label that distinguishes it from other requests of the same enum variant.
 type Rows<T> = Vec<(&'static str, T)>;
 
-fn reads(scene: &Scene) -> Rows<Operation<'_>> {
+fn reads(parameters: &StateParameters) -> Rows<Operation<'_>> {
     let all = Range::new(RANGE);
-    let sorted = |by| Operation::Range(Range { order: Order { by, descending: true }, limit: 1, ..all });
+    let sorted = |sort_by| Operation::Range(Range { order: Order { by: sort_by, descending: true }, limit: 1, ..all });
     let sizes = |measure| Operation::Sizes(SizeQuery { prefix: PREFIX.as_bytes(), measure, cursor: b"", limit: !0 });
     let leases = |locks| Operation::DescribeLeases(LeaseQuery { locks, from: LeaseCursor::default() });
     vec![
         ("all", Operation::Range(all)),
         ("count", Operation::count(RANGE)),
-        ("old", Operation::Range(Range { at: scene.first, part: Part::Keys, ..all })),
-        ("continued", Operation::Range(Range { at: scene.first, continuation: Some(1), limit: 1, ..all })),
-        ("filtered", Operation::Range(Range { modified: (scene.first, scene.first), ..all })),
+        ("old", Operation::Range(Range { at: parameters.first_revision, part: Part::Keys, ..all })),
+        (
+            "continued",
+            Operation::Range(Range { at: parameters.first_revision, continuation: Some(1), limit: 1, ..all }),
+        ),
+        (
+            "filtered",
+            Operation::Range(Range { modified: (parameters.first_revision, parameters.first_revision), ..all }),
+        ),
         ("last", sorted(SortBy::Key)),
         ("by value", sorted(SortBy::Value)),
         ("", Operation::ShowLease { lease: LEASE, keys: true }),
@@ -46,15 +52,15 @@ fn reads(scene: &Scene) -> Rows<Operation<'_>> {
         ("matches", sizes(Measure::Matches(&[b'0'; 256]))),
         ("all", leases(None)),
         ("locks", leases(Some(RANGE))),
-        ("", Operation::PlanUndo(PlanQuery { keys: RANGE, scope: Scope::after(scene.first, true) })),
+        ("", Operation::PlanUndo(PlanQuery { keys: RANGE, scope: Scope::after(parameters.first_revision, true) })),
         ("all", Operation::Changes(ChangeQuery::new(RANGE))),
         ("none", Operation::Changes(ChangeQuery::new(Keys::Between(b"eve/a", b"eve/b")))),
         ("", Operation::RevisionAt { time: UnixTime(u64::MAX) }),
     ]
 }
 
-/// In an order in which root's requests succeed.
-fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
+/// The requests about users and roles, in an order in which they succeed if root sends them.
+fn auth_requests(name: &str) -> Vec<AuthRequest<'_>> {
     use AuthRequest::*;
     let user = name;
     let role = name;
@@ -91,22 +97,22 @@ fn about_users(name: &str) -> Vec<AuthRequest<'_>> {
     ]
 }
 
-/// Lends all operations to `borrower`.
-fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T) -> T {
+/// Passes all operations to `consume`. They cannot be returned, because they borrow from local buffers.
+fn operations<T>(parameters: &StateParameters, consume: impl FnOnce(Rows<Operation<'_>>) -> T) -> T {
     let key = key(0);
-    let new = format!("eve/{}", scene.word);
+    let new = format!("eve/{}", parameters.filler);
     let key = key.as_bytes();
     let new = new.as_bytes();
-    let value = scene.word.as_bytes();
-    let conditions = [Target::Version(u64::MAX), Target::Value(value), Target::Changed(scene.first)]
+    let value = parameters.filler.as_bytes();
+    let conditions = [Target::Version(u64::MAX), Target::Value(value), Target::Changed(parameters.first_revision)]
         .map(|target| encode_list(&[Compare { keys: RANGE, relation: Relation::NotEqual, target }]));
     let none = List::new(&[]);
     let when = |compares| Operation::If { compares: List::new(compares), then: none, otherwise: none };
-    let leases = encode_list(&(1..=scene.size as u64).map(LeaseId).collect::<Vec<_>>());
+    let leases = encode_list(&(1..=parameters.size as u64).map(LeaseId).collect::<Vec<_>>());
     let keep = |previous| Operation::Put(Put { key, value: None, lease: PutLease::Keep, previous });
     let quota = |limit| Operation::Auth(AuthRequest::SetQuota { prefix: b"eve/", limit });
     let time = UnixTime(u64::MAX);
-    let mut rows = reads(scene);
+    let mut rows = reads(parameters);
     rows.extend([
         ("one", Operation::get(key)),
         ("version", when(&conditions[0])),
@@ -121,8 +127,8 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         ("", Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(60) }),
         ("", Operation::Refresh { leases: List::new(&leases) }),
         ("", Operation::Revoke { lease: LEASE }),
-        ("", Operation::Compact { revision: scene.last }),
-        ("", Operation::RaiseRevision { revision: scene.last }),
+        ("", Operation::Compact { revision: parameters.last_revision }),
+        ("", Operation::RaiseRevision { revision: parameters.last_revision }),
         ("", Operation::AllowRewrites),
         ("", Operation::AllowLarge),
         ("", Operation::Alarm { alarm: Alarm { member: 0, kind: AlarmKind::NoSpace }, is_active: false }),
@@ -133,14 +139,14 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         ("none", quota(None)),
         ("new", quota(Some(40 << 20))),
     ]);
-    rows.extend(about_users(&scene.word).into_iter().map(|request| ("", Operation::Auth(request))));
-    borrower(rows)
+    rows.extend(auth_requests(&parameters.filler).into_iter().map(|request| ("", Operation::Auth(request))));
+    consume(rows)
 }
 
-fn messages(scene: &Scene) -> Rows<Body> {
+fn messages(parameters: &StateParameters) -> Rows<Body> {
     let session = SessionId { index: Index(1), position: 1 };
     // The name must fit into the header of a frame.
-    let user = scene.word.chars().take(16_000).collect();
+    let user = parameters.filler.chars().take(16_000).collect();
     let watch = |from, watch: Watch<'_>| Body::Watch { from, credit: u32::MAX, payload: watch.to_bytes() };
     let read = |mode| Body::Read { mode, payload: encode_list(&[Operation::count(RANGE)]).into() };
     let all = Watch { previous: true, ..Watch::new(RANGE) };
@@ -158,9 +164,9 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Body::Close { session }),
         ("stale", read(ReadMode::Stale)),
         ("", Body::Inquire { request: RequestKey::Tag(1) }),
-        ("new", watch(scene.last, all)),
-        ("old", watch(scene.first, all)),
-        ("filtered", watch(scene.first, Watch { no_puts: true, no_deletes: true, ..all })),
+        ("new", watch(parameters.last_revision, all)),
+        ("old", watch(parameters.first_revision, all)),
+        ("filtered", watch(parameters.first_revision, Watch { no_puts: true, no_deletes: true, ..all })),
         ("", Body::WatchCredit { credit: u32::MAX }),
         ("", Body::Unwatch),
         ("", Body::Login(Box::new(Credentials { user, password: "guess".to_owned() }))),
@@ -179,18 +185,19 @@ fn messages(scene: &Scene) -> Rows<Body> {
     ]
 }
 
-/// The message `number` of a pipeline. Tables and indexes are cheap while all their keys are equal.
-fn vary(mut body: Body, scene: &Scene, number: usize) -> Body {
+/// Makes message `number` of a pipeline differ from the others, because the member's tables and indexes would be cheap
+/// if all their keys were equal.
+fn vary(mut body: Body, parameters: &StateParameters, number: usize) -> Body {
     match &mut body {
-        // The second half retries the first.
+        // The second half of the pipeline retries the writes of the first half.
         Body::Write { session, .. } => {
-            let number = (number % scene.size.div_ceil(2)) as u32;
+            let number = (number % parameters.size.div_ceil(2)) as u32;
             *session = SessionId { index: Index(number.into()), position: number << 16 };
         }
         Body::Watch { payload, .. } => {
-            let long_end = || format!("{PREFIX}{}", "9".repeat(scene.size * 16));
+            let long_end = || format!("{PREFIX}{}", "9".repeat(parameters.size * 16));
             let first = key(number);
-            let end = if number.is_multiple_of(scene.size.div_ceil(3)) { long_end() } else { key(number + 1) };
+            let end = if number.is_multiple_of(parameters.size.div_ceil(3)) { long_end() } else { key(number + 1) };
             let watch = Watch::from_bytes(payload).expect("the tables have valid watches");
             *payload = Watch { keys: Keys::Between(first.as_bytes(), end.as_bytes()), ..watch }.to_bytes();
         }
@@ -199,52 +206,56 @@ fn vary(mut body: Body, scene: &Scene, number: usize) -> Body {
     body
 }
 
-fn encode(operation: Operation<'_>, scene: &Scene, shape: Shape) -> Wire {
+fn encode(operation: Operation<'_>, parameters: &StateParameters, shape: Shape) -> EncodedRequest {
     let mut payload = encode_list(&[operation]);
     let is_write = operation.writes() || shape == Shape::Logged;
     if matches!(shape, Shape::Repeated | Shape::Logged) && check(&payload.repeat(2)).is_ok() {
-        let lifts = if is_write { encode_list(&[Operation::AllowRewrites, Operation::AllowLarge]) } else { Vec::new() };
-        payload = [lifts, payload.repeat(scene.repeats(payload.len()))].concat();
+        let allowances =
+            if is_write { encode_list(&[Operation::AllowRewrites, Operation::AllowLarge]) } else { Vec::new() };
+        payload = [allowances, payload.repeat(parameters.repeats(payload.len()))].concat();
     }
     match is_write {
-        true => Wire::Write(payload.into()),
-        false => Wire::Message(Body::Read { mode: ReadMode::Leader, payload: payload.into() }),
+        true => EncodedRequest::Write(payload.into()),
+        false => EncodedRequest::Message(Body::Read { mode: ReadMode::Leader, payload: payload.into() }),
     }
 }
 
-/// The names of the nested variants, and then `note`, as in `Auth SetQuota new`.
-fn name(request: &impl Debug, note: &str) -> String {
+/// The names of the nested variants, followed by `label`, as in `Auth SetQuota new`.
+fn name(request: &impl Debug, label: &str) -> String {
     let text = format!("{request:?}");
     let variants = text.split([' ', ')']).next().unwrap_or_default().split('(');
     let depth = if ["Auth", "Admin", "Backup"].iter().any(|group| text.starts_with(group)) { 3 } else { 1 };
-    variants.take(depth).chain([note]).collect::<Vec<_>>().join(" ").trim_end().to_owned()
+    variants.take(depth).chain([label]).collect::<Vec<_>>().join(" ").trim_end().to_owned()
 }
 
 pub fn requests() -> Vec<Request> {
-    let of_operation = |(row, (note, operation)): (usize, (&str, Operation<'_>))| Request {
-        door: Door::Native,
-        name: name(&operation, note),
+    let of_operation = |(row, (label, operation)): (usize, (&str, Operation<'_>))| Request {
+        interface: Interface::Native,
+        name: name(&operation, label),
         effect: match operation {
             Operation::Delete { .. } | Operation::Increment { .. } => Effect::Destroys,
             Operation::Revoke { .. } | Operation::Compact { .. } => Effect::Destroys,
             Operation::Auth(AuthRequest::Disable) => Effect::Disables,
-            _ => Effect::Answers,
+            _ => Effect::Responds,
         },
-        encode: Box::new(move |scene, shape| operations(scene, |rows| encode(rows[row].1, scene, shape))),
-    };
-    let of_message = |(row, (note, body)): (usize, (&str, Body))| Request {
-        door: Door::Native,
-        name: name(&body, note),
-        effect: if matches!(body, Body::Login(_)) { Effect::Waits } else { Effect::Answers },
-        encode: Box::new(move |scene, shape| match (messages(scene).swap_remove(row).1, shape) {
-            (body, Shape::Repeated) => {
-                Wire::Pipeline((0..scene.size).map(|at| vary(body.clone(), scene, at)).collect())
-            }
-            (body, _) => Wire::Message(body),
+        encode: Box::new(move |parameters, shape| {
+            operations(parameters, |rows| encode(rows[row].1, parameters, shape))
         }),
     };
-    let scene = Scene::new(1);
-    let mut all: Vec<Request> = operations(&scene, |rows| rows.into_iter().enumerate().map(of_operation).collect());
-    all.extend(messages(&scene).into_iter().enumerate().map(of_message));
+    let of_message = |(row, (label, body)): (usize, (&str, Body))| Request {
+        interface: Interface::Native,
+        name: name(&body, label),
+        effect: if matches!(body, Body::Login(_)) { Effect::Waits } else { Effect::Responds },
+        encode: Box::new(move |parameters, shape| match (messages(parameters).swap_remove(row).1, shape) {
+            (body, Shape::Repeated) => EncodedRequest::Pipeline(
+                (0..parameters.size).map(|number| vary(body.clone(), parameters, number)).collect(),
+            ),
+            (body, _) => EncodedRequest::Message(body),
+        }),
+    };
+    let parameters = StateParameters::new(1);
+    let mut all: Vec<Request> =
+        operations(&parameters, |rows| rows.into_iter().enumerate().map(of_operation).collect());
+    all.extend(messages(&parameters).into_iter().enumerate().map(of_message));
     all
 }

@@ -1,21 +1,23 @@
-//! A request at one door, and the shapes in which it is sent.
+//! A request to one of a member's client interfaces, and the shapes in which the request can be sent.
 
-use crate::scene::{BYTES_MAX, Scene};
+use crate::parameters::{BYTES_MAX, StateParameters};
 use bytes::Bytes;
 use iosdb_core::message::Body;
 
+/// The protocol or port through which a request reaches a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Door {
+pub enum Interface {
     Native,
     Grpc,
     Json,
     Http,
-    /// HTTP at the address `metrics`.
+    /// HTTP at the address of the setting `metrics`.
     Monitoring,
     /// Raw HTTP/2 or HTTP/1.1.
     Frames,
 }
 
+/// A way to make a request more expensive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
     Once,
@@ -27,30 +29,30 @@ pub enum Shape {
     Logged,
 }
 
-/// What the sender must expect of a request that is not refused.
+/// What the sender must expect if a request is not rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Effect {
-    Answers,
-    /// There may never be an answer.
+    Responds,
+    /// The request may wait indefinitely, so there may never be a response.
     Waits,
-    /// The state must be built again.
+    /// The request destroys the state, which must then be built again.
     Destroys,
-    /// The cluster is of no use for further requests.
+    /// The request makes the cluster unusable for further cases, for example by disabling authentication.
     Disables,
 }
 
 /// An encoded request, without its caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Wire {
+pub enum EncodedRequest {
     Message(Body),
-    /// Messages that are sent without waiting for answers.
+    /// Messages that are sent without waiting for responses.
     Pipeline(Vec<Body>),
     Write(Bytes),
     Frames {
         row: usize,
         size: usize,
     },
-    /// All bytes of a connection, whoever the caller is.
+    /// All bytes of a connection. They are the same for every caller.
     Raw(Bytes),
     Grpc {
         path: &'static str,
@@ -63,34 +65,34 @@ pub enum Wire {
     },
 }
 
-impl Wire {
-    /// Approximates the length, by which a sender bounds its own memory.
+impl EncodedRequest {
+    /// The approximate length in bytes. A sender uses it to bound its own memory.
     pub fn bytes(&self) -> usize {
         match self {
-            Wire::Write(payload) | Wire::Message(Body::Read { payload, .. }) => payload.len(),
-            Wire::Message(_) => 0,
-            Wire::Raw(bytes) => bytes.len(),
-            Wire::Frames { size, .. } => size << 10,
-            Wire::Pipeline(bodies) => 8 * size_of_val(&bodies[..]),
-            Wire::Grpc { messages, .. } => messages.iter().map(Vec::len).sum(),
-            Wire::Http { line, body, .. } => line.len() + body.len(),
+            EncodedRequest::Write(payload) | EncodedRequest::Message(Body::Read { payload, .. }) => payload.len(),
+            EncodedRequest::Message(_) => 0,
+            EncodedRequest::Raw(bytes) => bytes.len(),
+            EncodedRequest::Frames { size, .. } => size << 10,
+            EncodedRequest::Pipeline(bodies) => 8 * size_of_val(&bodies[..]),
+            EncodedRequest::Grpc { messages, .. } => messages.iter().map(Vec::len).sum(),
+            EncodedRequest::Http { line, body, .. } => line.len() + body.len(),
         }
     }
 }
 
-/// Gives the encoding of [`Shape::Once`] for a shape that does not apply.
-type Encode = dyn Fn(&Scene, Shape) -> Wire + Send + Sync;
+/// Encodes a request in a shape. If the shape does not apply to the request, the result is that of [`Shape::Once`].
+type Encode = dyn Fn(&StateParameters, Shape) -> EncodedRequest + Send + Sync;
 
 pub struct Request {
-    pub door: Door,
+    pub interface: Interface,
     pub name: String,
     pub effect: Effect,
     pub(crate) encode: Box<Encode>,
 }
 
 impl Request {
-    pub fn encode(&self, scene: &Scene, shape: Shape) -> Wire {
-        let length = if shape == Shape::Long { (scene.size * 16).min(BYTES_MAX / 2) } else { 1 };
-        (self.encode)(&Scene { word: "w".repeat(length), ..*scene }, shape)
+    pub fn encode(&self, parameters: &StateParameters, shape: Shape) -> EncodedRequest {
+        let length = if shape == Shape::Long { (parameters.size * 16).min(BYTES_MAX / 2) } else { 1 };
+        (self.encode)(&StateParameters { filler: "w".repeat(length), ..*parameters }, shape)
     }
 }

@@ -1,15 +1,15 @@
-//! Every route of HTTP outside the JSON gateway, and every text command.
+//! Requests for every HTTP route outside the JSON gateway, and for every text command.
 
 use crate::{
-    request::{Door, Effect, Request, Shape, Wire},
-    scene::Scene,
+    parameters::StateParameters,
+    request::{Effect, EncodedRequest, Interface, Request, Shape},
 };
 
-/// These are also served at the address `metrics`.
+/// These routes are also served at the address of the setting `metrics`.
 const PROBES: [&str; 5] =
     ["GET /metrics", "GET /livez", "GET /readyz?verbose&exclude=<WORD>", "GET /health?exclude=<WORD>", "GET /version"];
 
-/// A method, a path, and a body if there is one.
+/// Each row has a method, a path and optionally a body, separated by spaces.
 const ROUTES: &[&str] = &[
     "GET /ui/",
     "GET /ui/main.js",
@@ -41,30 +41,34 @@ const ROUTES: &[&str] = &[
 const DESTRUCTIVE: [&str; 3] =
     ["POST /request delete --prefix <PREFIX>", "POST /request lease revoke <LEASE>", "POST /request compact <LAST>"];
 
-fn encode(door: Door, row: &str, scene: &Scene, shape: Shape) -> Wire {
+fn encode(interface: Interface, row: &str, parameters: &StateParameters, shape: Shape) -> EncodedRequest {
     let (line, body) = row.match_indices(' ').nth(1).map_or((row, ""), |(at, _)| (&row[..at], &row[at + 1..]));
-    let fill = |template, number| scene.fill(template, number, str::to_owned);
+    let fill = |template, number| parameters.fill(template, number, str::to_owned);
     let mut commands = vec![fill(body, 0)];
     if line == "POST /request" && matches!(shape, Shape::Repeated | Shape::Logged) {
-        commands.extend((1..scene.repeats(commands[0].len())).map(|number| fill(body, number)));
+        commands.extend((1..parameters.repeats(commands[0].len())).map(|number| fill(body, number)));
         commands.extend((shape == Shape::Logged).then(|| "put eve/logged 1".to_owned()));
     }
-    Wire::Http { line: fill(line, 0), body: commands.join("; ").into(), is_monitoring: door == Door::Monitoring }
+    EncodedRequest::Http {
+        line: fill(line, 0),
+        body: commands.join("; ").into(),
+        is_monitoring: interface == Interface::Monitoring,
+    }
 }
 
 pub fn requests() -> impl Iterator<Item = Request> {
     let tables: [(_, _, &[&str]); 4] = [
-        (Door::Monitoring, Effect::Answers, &PROBES),
-        (Door::Http, Effect::Answers, &PROBES),
-        (Door::Http, Effect::Answers, ROUTES),
-        (Door::Http, Effect::Destroys, &DESTRUCTIVE),
+        (Interface::Monitoring, Effect::Responds, &PROBES),
+        (Interface::Http, Effect::Responds, &PROBES),
+        (Interface::Http, Effect::Responds, ROUTES),
+        (Interface::Http, Effect::Destroys, &DESTRUCTIVE),
     ];
-    tables.into_iter().flat_map(|(door, effect, rows)| {
+    tables.into_iter().flat_map(|(interface, effect, rows)| {
         rows.iter().map(move |&row| Request {
-            door,
+            interface,
             name: row.to_owned(),
             effect,
-            encode: Box::new(move |scene, shape| encode(door, row, scene, shape)),
+            encode: Box::new(move |parameters, shape| encode(interface, row, parameters, shape)),
         })
     })
 }

@@ -1,10 +1,11 @@
-//! Hostile states. The limited user builds them; root only compacts and adds roles.
+//! Hostile states of the store, which make requests as expensive as possible. The limited user builds them. Root only
+//! compacts, adds roles and creates revisions.
 
 use crate::{
     cases::{Case, REQUESTS},
     exchange::Exchange,
-    request::{Door, Shape},
-    scene::{BYTES_MAX, LEASE, PREFIX, RANGE, Scene, key},
+    parameters::{BYTES_MAX, LEASE, PREFIX, RANGE, StateParameters, key},
+    request::{Interface, Shape},
     users::{Caller, Ports, Sender, User},
 };
 use iosdb_core::{LeaseId, Nanos};
@@ -21,60 +22,71 @@ const REQUEST_BYTES: usize = 128 << 10;
 
 pub struct State {
     pub name: &'static str,
-    build: fn(&mut Stage, usize) -> io::Result<()>,
+    build: fn(&mut StateBuilder, usize) -> io::Result<()>,
 }
 
 pub static STATES: &[State] = &[
-    State { name: "many keys", build: |stage, n| stage.put(n, 1, |number| (key(number), LeaseId::NONE)) },
-    State { name: "large values", build: |stage, n| stage.put(4, (n * 256).min(BYTES_MAX), leased) },
-    State { name: "many values", build: |stage, n| stage.put(n / 16, 4 << 10, leased) },
+    State { name: "many keys", build: |builder, size| builder.put(size, 1, |number| (key(number), LeaseId::NONE)) },
+    State { name: "large values", build: |builder, size| builder.put(4, (size * 256).min(BYTES_MAX), leased) },
+    State { name: "many values", build: |builder, size| builder.put(size / 16, 4 << 10, leased) },
     State {
         name: "long keys",
-        build: |stage, n| stage.put(64, 1, |number| (format!("{PREFIX}{}{number}", "0000000/".repeat(n / 8)), LEASE)),
+        build: |builder, size| {
+            builder.put(64, 1, |number| (format!("{PREFIX}{}{number}", "0000000/".repeat(size / 8)), LEASE))
+        },
     },
-    State { name: "large lease", build: |stage, n| stage.put(n, 1, leased) },
-    State { name: "large revision of deletions", build: Stage::deletions },
-    State { name: "compacted deletions", build: |stage, n| stage.deletions(n).and_then(|()| stage.compact()) },
-    State { name: "long history", build: Stage::history },
-    State { name: "many locks", build: |stage, n| stage.locks(n / 16) },
-    State { name: "many leases", build: Stage::leases },
+    State { name: "large lease", build: |builder, size| builder.put(size, 1, leased) },
+    State { name: "large revision of deletions", build: StateBuilder::deletions },
+    State {
+        name: "compacted deletions",
+        build: |builder, size| builder.deletions(size).and_then(|()| builder.compact()),
+    },
+    State { name: "long history", build: StateBuilder::history },
+    State { name: "many locks", build: |builder, size| builder.locks(size / 16) },
+    State { name: "many leases", build: StateBuilder::leases },
     State {
         name: "distinct watches",
-        build: |stage, n| {
-            stage.put(n, 1, leased)?;
-            stage.mark()?;
-            stage.hold_as(Shape::Repeated, Door::Native, "Watch new", 1)
+        build: |builder, size| {
+            builder.put(size, 1, leased)?;
+            builder.advance_revision()?;
+            builder.hold_as(Shape::Repeated, Interface::Native, "Watch new", 1)
         },
     },
     State {
         name: "many roles",
-        build: |stage, n| stage.roles(n / 16).and_then(|()| stage.hold(Door::Native, "Watch new", n / 16)),
+        build: |builder, size| {
+            builder.roles(size / 16).and_then(|()| builder.hold(Interface::Native, "Watch new", size / 16))
+        },
     },
     State {
         name: "many watches",
-        build: |stage, n| {
-            stage.put(n / 16, 1, leased)?;
-            stage.mark()?;
-            stage.hold(Door::Native, "Watch new", n / 16)?;
-            stage.hold(Door::Grpc, "Watch/Watch new", n / 16)
+        build: |builder, size| {
+            builder.put(size / 16, 1, leased)?;
+            builder.advance_revision()?;
+            builder.hold(Interface::Native, "Watch new", size / 16)?;
+            builder.hold(Interface::Grpc, "Watch/Watch new", size / 16)
         },
     },
     State {
         name: "many connections",
-        build: |stage, n| {
-            stage.hold(Door::Json, "Watch/Watch new", n.div_ceil(128))?;
-            stage.hold(Door::Grpc, "Health/Watch", n / 16)?;
-            stage.hold(Door::Native, "Register", n / 16)
+        build: |builder, size| {
+            builder.hold(Interface::Json, "Watch/Watch new", size.div_ceil(128))?;
+            builder.hold(Interface::Grpc, "Health/Watch", size / 16)?;
+            builder.hold(Interface::Native, "Register", size / 16)
         },
     },
 ];
 
-/// The cases of `worst.txt`: what the search has found, and a costly case for each other state and door.
-pub fn worst() -> Vec<(&'static State, Case)> {
+/// The cases of `worst_cases.txt`: the costly cases that the search has found, and one for each remaining state and
+/// interface.
+pub fn worst_cases() -> Vec<(&'static State, Case)> {
     let cases = Case::all();
     let find = |line: &str| {
         let (state, case) = line.split_once(", ")?;
-        Some((STATES.iter().find(|it| it.name == state)?, *cases.iter().find(|it| it.to_string() == case)?))
+        Some((
+            STATES.iter().find(|candidate| candidate.name == state)?,
+            *cases.iter().find(|candidate| candidate.to_string() == case)?,
+        ))
     };
     include_str!("worst.txt").lines().map(|line| find(line).unwrap_or_else(|| panic!("not a case: {line}"))).collect()
 }
@@ -88,35 +100,35 @@ fn leased(number: usize) -> (String, LeaseId) {
 }
 
 /// Builds states in a cluster that has the users of [`add_users`](crate::add_users).
-pub struct Stage {
+pub struct StateBuilder {
     member: Ports,
     eve: User,
     root: User,
     sender: Sender,
-    /// Connections that belong to the state, and are not read.
+    /// Open connections that are part of the state, such as watches. Nothing reads from them.
     held: Vec<Exchange>,
     /// The number of permissions that root has added. No request removes them.
     permissions: usize,
-    pub scene: Scene,
+    pub parameters: StateParameters,
 }
 
-impl Stage {
+impl StateBuilder {
     pub fn new(member: Ports, size: usize) -> io::Result<Self> {
         let eve = User::new(Some("eve"), member)?;
         let root = User::new(Some("root"), member)?;
         let sender = Sender::new(Caller::Limited, member)?;
-        Ok(Self { member, eve, root, sender, held: Vec::new(), permissions: 0, scene: Scene::new(size) })
+        Ok(Self { member, eve, root, sender, held: Vec::new(), permissions: 0, parameters: StateParameters::new(size) })
     }
 
     /// Builds a state, or repairs it. After an error, the part that was built can still be used.
     pub fn build(&mut self, state: &State) -> io::Result<()> {
         self.held.clear();
         self.grant(LEASE)?;
-        self.mark()?;
-        self.scene.first = self.scene.last;
+        self.advance_revision()?;
+        self.parameters.first_revision = self.parameters.last_revision;
         self.put(1, 1, leased)?;
-        let built = (state.build)(self, self.scene.size);
-        self.mark().and(built)
+        let built = (state.build)(self, self.parameters.size);
+        self.advance_revision().and(built)
     }
 
     /// Frees the quota for another state.
@@ -134,9 +146,9 @@ impl Stage {
         }
     }
 
-    /// Makes a new last revision, outside the state.
-    pub fn mark(&mut self) -> io::Result<()> {
-        self.root.write(&[Operation::put(b"mark", b"")]).map(|(revision, _)| self.scene.last = revision)
+    /// Creates a new revision by writing a key outside the state, and records it as the last revision.
+    pub fn advance_revision(&mut self) -> io::Result<()> {
+        self.root.write(&[Operation::put(b"mark", b"")]).map(|(revision, _)| self.parameters.last_revision = revision)
     }
 
     /// Returns whether the lease is new.
@@ -170,12 +182,12 @@ impl Stage {
     }
 
     fn compact(&mut self) -> io::Result<()> {
-        self.mark()?;
-        self.scene.first = self.scene.last;
-        self.root.write(&[Operation::Compact { revision: self.scene.last }]).map(drop)
+        self.advance_revision()?;
+        self.parameters.first_revision = self.parameters.last_revision;
+        self.root.write(&[Operation::Compact { revision: self.parameters.last_revision }]).map(drop)
     }
 
-    /// Changes of a single key, 16 in each revision.
+    /// Builds a long history of a single key, with 16 changes in each revision.
     fn history(&mut self, changes: usize) -> io::Result<()> {
         let puts = encode_list(&[Operation::put(key(0).as_bytes(), b"0"); 16]);
         self.eve.write_all(std::iter::repeat_n([encode_list(&[Operation::AllowRewrites]), puts].concat(), changes / 16))
@@ -189,13 +201,13 @@ impl Stage {
         Ok(())
     }
 
-    /// Waiters for one lock, each with a lease.
+    /// Builds a queue of waiters for one lock, each with its own lease.
     fn locks(&mut self, count: usize) -> io::Result<()> {
         self.leases(count)?;
         self.put(count, 1, |number| (format!("{PREFIX}{:x}", lease(number).0), lease(number)))
     }
 
-    /// Adjacent permissions of the limited user, in roles that take turns.
+    /// Grants the limited user permissions for adjacent key ranges, distributed round-robin over many roles.
     fn roles(&mut self, permissions: usize) -> io::Result<()> {
         const ROLES: usize = 60;
         let new = std::mem::replace(&mut self.permissions, permissions)..permissions;
@@ -204,21 +216,27 @@ impl Stage {
             self.root.write(&[Operation::Auth(AuthRequest::GrantRole { user: "eve", role: &role })])?;
         }
         self.root.write_all(new.map(|number| {
-            let (role, key, end) = (&(number % ROLES).to_string(), key(number), key(number + 1));
-            let key = if number == 0 { PREFIX } else { &key }.as_bytes();
+            let role = &(number % ROLES).to_string();
+            let start = key(number);
+            let end = key(number + 1);
+            let key = if number == 0 { PREFIX } else { &start }.as_bytes();
             let end = end.as_bytes();
             AuthRequest::GrantPermission { role, key, end, allow: Allow::ReadWrite }.to_bytes().into()
         }))?;
         self.put(permissions, 1, leased)
     }
 
-    fn hold(&mut self, door: Door, name: &str, copies: usize) -> io::Result<()> {
-        self.hold_as(Shape::Once, door, name, copies)
+    fn hold(&mut self, interface: Interface, name: &str, copies: usize) -> io::Result<()> {
+        self.hold_as(Shape::Once, interface, name, copies)
     }
 
-    fn hold_as(&mut self, shape: Shape, door: Door, name: &str, copies: usize) -> io::Result<()> {
-        let request = REQUESTS.iter().find(|it| it.door == door && it.name == name).expect("the tables have it");
-        let mut exchange = self.sender.prepare(self.member, &request.encode(&self.scene, shape), copies)?;
+    /// Sends `copies` of the request `name`, and keeps their connections open as part of the state.
+    fn hold_as(&mut self, shape: Shape, interface: Interface, name: &str, copies: usize) -> io::Result<()> {
+        let request = REQUESTS
+            .iter()
+            .find(|request| request.interface == interface && request.name == name)
+            .expect("the tables have it");
+        let mut exchange = self.sender.prepare(self.member, &request.encode(&self.parameters, shape), copies)?;
         exchange.await_responses()?;
         self.held.push(exchange);
         Ok(())

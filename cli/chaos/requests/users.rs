@@ -1,10 +1,10 @@
-//! The callers: their accounts, their ordinary clients, and the senders of their hostile requests.
+//! The callers of the search: their accounts, their ordinary clients, and the senders of their hostile requests.
 
 use crate::{
     exchange::{Exchange, Protocol},
     frames,
-    request::Wire,
-    scene::{HASH, PASSWORD},
+    parameters::{HASH, PASSWORD},
+    request::EncodedRequest,
 };
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
@@ -30,7 +30,7 @@ use std::{io, net::SocketAddr};
 const TIMEOUT: Nanos = Nanos::secs(30);
 /// The most writes that a session may have in flight.
 const SESSION_WRITES: usize = 64;
-/// The most bytes in the copies of one request.
+/// The limit on the total size of all copies of one request.
 const BATCH_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -66,7 +66,7 @@ impl User {
     }
 
     pub fn write(&mut self, operations: &[Operation<'_>]) -> io::Result<(Revision, Bytes)> {
-        done(self.0.call(Access::Write, encode_list(operations).into(), TIMEOUT)?)
+        into_result(self.0.call(Access::Write, encode_list(operations).into(), TIMEOUT)?)
     }
 
     /// Sends many requests, several at a time. Stops after the first that fails.
@@ -83,7 +83,7 @@ impl User {
                 self.0.run_iteration(None)?;
                 outcomes.extend(self.0.completions().map(|completion| completion.outcome));
             }
-            outcomes.into_iter().try_for_each(|outcome| done(outcome).map(drop))?;
+            outcomes.into_iter().try_for_each(|outcome| into_result(outcome).map(drop))?;
             if count < SESSION_WRITES {
                 return Ok(());
             }
@@ -91,10 +91,10 @@ impl User {
     }
 }
 
-fn done(outcome: Outcome) -> io::Result<(Revision, Bytes)> {
+fn into_result(outcome: Outcome) -> io::Result<(Revision, Bytes)> {
     let Outcome::Done { revision, reply } = outcome else { return Err(io::Error::other(format!("{outcome:?}"))) };
     match Reply::decode(&reply) {
-        Ok(Reply::Rejected(why)) => Err(io::Error::other(why)),
+        Ok(Reply::Rejected(reason)) => Err(io::Error::other(reason)),
         _ => Ok((revision, reply)),
     }
 }
@@ -132,39 +132,42 @@ impl Sender {
             Caller::Root => "root",
         };
         let messages = vec![AuthenticateRequest { name: name.into(), password: PASSWORD.into() }.encode_to_vec()];
-        let mut login =
-            unauthenticated.prepare(member, &Wire::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages }, 1)?;
+        let mut login = unauthenticated.prepare(
+            member,
+            &EncodedRequest::Grpc { path: "/etcdserverpb.Auth/Authenticate", messages },
+            1,
+        )?;
         login.await_responses()?;
-        login.rejection.map_or(Ok(()), |why| Err(io::Error::other(why)))?;
+        login.rejection.map_or(Ok(()), |reason| Err(io::Error::other(reason)))?;
         Ok(Self { login: Some((name, AuthenticateResponse::decode(login.message)?.token)) })
     }
 
     /// Connects, and queues copies of a request, so that [`Exchange::run_iteration`] sends them together.
-    pub fn prepare(&self, member: Ports, wire: &Wire, copies: usize) -> io::Result<Exchange> {
+    pub fn prepare(&self, member: Ports, encoded: &EncodedRequest, copies: usize) -> io::Result<Exchange> {
         let mut exchange = Exchange::default();
-        let copies = copies.min(BATCH_BYTES / wire.bytes().max(1)).max(1);
+        let copies = copies.min(BATCH_BYTES / encoded.bytes().max(1)).max(1);
         let token = self.login.as_ref().map(|(_, token)| token.as_str());
-        match wire {
-            Wire::Message(body) => {
+        match encoded {
+            EncodedRequest::Message(body) => {
                 self.log_in(member, &mut exchange)?;
                 exchange.queue(tagged(vec![body.clone(); copies]), copies)?;
             }
-            Wire::Pipeline(bodies) => {
+            EncodedRequest::Pipeline(bodies) => {
                 self.log_in(member, &mut exchange)?;
-                // Retries of a write share one answer.
+                // Wait for only one response, because the retries of a write share one.
                 exchange.queue(tagged(std::iter::repeat_n(bodies, copies).flatten().cloned()), 1)?;
             }
-            Wire::Frames { row, size } => {
+            EncodedRequest::Frames { row, size } => {
                 let bytes = Bytes::from(frames::encode(*row, *size, token.unwrap_or_default()));
                 (0..copies).try_for_each(|_| exchange.connect(member.client, Protocol::Http, bytes.clone(), 0))?;
             }
-            Wire::Raw(bytes) => {
+            EncodedRequest::Raw(bytes) => {
                 (0..copies).try_for_each(|_| exchange.connect(member.client, Protocol::Http, bytes.clone(), 0))?;
             }
-            Wire::Write(payload) => {
+            EncodedRequest::Write(payload) => {
                 self.log_in(member, &mut exchange)?;
-                let writes =
-                    sessions(&mut exchange, copies.div_ceil(SESSION_WRITES))?.into_iter().flat_map(|session| {
+                let writes = register_sessions(&mut exchange, copies.div_ceil(SESSION_WRITES))?.into_iter().flat_map(
+                    |session| {
                         (1..=SESSION_WRITES as u64).map(Sequence).map(move |sequence| Body::Write {
                             session,
                             sequence,
@@ -172,10 +175,11 @@ impl Sender {
                             timeout: TIMEOUT,
                             payload: payload.clone(),
                         })
-                    });
+                    },
+                );
                 exchange.queue(tagged(writes.take(copies)), copies)?;
             }
-            Wire::Grpc { path, messages } => {
+            EncodedRequest::Grpc { path, messages } => {
                 let mut client = Box::new(Client::new("http://localhost"));
                 let mut calls = Vec::new();
                 for _ in 0..copies {
@@ -187,13 +191,13 @@ impl Sender {
                 }
                 exchange.connect(member.client, Protocol::Grpc(client, calls), Bytes::new(), copies)?;
             }
-            Wire::Http { line, body, is_monitoring } => {
+            EncodedRequest::Http { line, body, is_monitoring } => {
                 let login = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
                 let head =
                     format!("{line} HTTP/1.1\r\nHost: localhost\r\n{login}Content-Length: {}\r\n\r\n", body.len());
                 let request = Bytes::from([head.as_bytes(), body].concat());
-                let to = if *is_monitoring { member.metrics } else { member.client };
-                (0..copies).try_for_each(|_| exchange.connect(to, Protocol::Http, request.clone(), 1))?;
+                let address = if *is_monitoring { member.metrics } else { member.client };
+                (0..copies).try_for_each(|_| exchange.connect(address, Protocol::Http, request.clone(), 1))?;
             }
         }
         Ok(exchange)
@@ -207,8 +211,8 @@ impl Sender {
     }
 }
 
-/// Registers sessions. A caller who is refused one makes it up.
-fn sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<SessionId>> {
+/// Registers `count` sessions. If the member rejects a registration, the result has an invented session id instead.
+fn register_sessions(exchange: &mut Exchange, count: usize) -> io::Result<Vec<SessionId>> {
     exchange.queue(tagged(vec![Body::Register; count]), count)?;
     exchange.await_responses()?;
     let session = |response: &ClientResponse| match response {

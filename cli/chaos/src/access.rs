@@ -1,4 +1,4 @@
-//! How the clients of the load reach the cluster: its addresses, and in a deployment certificates and passwords.
+//! How the load's clients connect to the cluster: its addresses, and with `--deployed` also certificates and passwords.
 
 use iosdb::{EtcdClient, exit::CommandError};
 use iosdb_client::{ClientOptions, Credentials, Store, Tls, driver::Driver};
@@ -19,17 +19,18 @@ use std::{
 /// The user of most clients. It has a certificate, and a password that never changes.
 pub const APP_USER: &str = "app";
 pub const APP_PASSWORD: &str = "battery staple";
-/// The user of those clients of etcd that log in. Its password changes.
+/// The user of the etcd clients that log in. Its password changes during the run.
 pub const TOKEN_USER: &str = "token";
-/// The name in the certificate of clients that log in. It is no user, so their rights come from the password.
+/// The name in the certificate of clients that log in. No user has this name, so the clients' permissions come from
+/// their password.
 pub const GUEST: &str = "guest";
-/// How long a client of etcd waits for a connection to one member, and for each of its first calls there.
+/// How long an etcd client waits for a connection to one member, and for each of its first calls to that member.
 const CONNECT_TIMEOUT: Nanos = Nanos::millis(500);
 
-/// Certificates and passwords. All clones see each change of them.
+/// Certificates and passwords. A change of the password is visible in all clones.
 #[derive(Clone, Debug)]
 pub struct Secrets {
-    /// The result of `ios tls init`.
+    /// The directory that `ios tls init` has created.
     pub directory: PathBuf,
     pub password_changes: Arc<AtomicU64>,
 }
@@ -65,7 +66,8 @@ impl Access {
         Self { endpoints, logs_in: false, secrets }
     }
 
-    /// Clients begin at different members. Half of the even and half of the odd ones log in.
+    /// The access for client `number`. Clients start at different members. Half of the even and half of the odd clients
+    /// log in.
     pub fn for_client(&self, number: usize) -> Self {
         let mut access = Self { logs_in: number % 4 >= 2, ..self.clone() };
         access.endpoints.rotate_left(number % self.endpoints.len());

@@ -19,18 +19,19 @@ use std::collections::BTreeMap;
 
 /// How far the recorded time of a change may be from its arrival at a watch, which an outage can delay.
 const TIME_ERROR_MAX_MILLIS: i64 = 30_000;
-/// A leader takes a jump of both its clocks for a pause, until it has compared clocks again. The changes that it dates
-/// meanwhile reach a watch within this time, even after an election.
-const AFTER_A_JUMP: Nanos = Nanos::secs(5);
+/// When both of a leader's clocks jump, the leader mistakes that for a pause until it has compared clocks with the
+/// other members again, so its timestamps are wrong for a while. The affected changes reach a watch within this time,
+/// even after an election.
+const CLOCK_JUMP_GRACE: Nanos = Nanos::secs(5);
 
 pub fn kill_archiver(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let exit = describe_exit(cluster.deployment().end_archiver(Signal::KILL)?);
+    let exit = describe_exit(cluster.deployment().stop_archiver(Signal::KILL)?);
     let downtime = cluster.wait_between(Nanos::millis(100), Nanos::secs(4))?;
     cluster.deployment().start_archiver()?;
     took_effect(format!("the archiver ended with {exit}, and was down for {downtime}"))
 }
 
-/// Takes a backup under load, and later goes back to it. The archiver keeps running.
+/// Takes a backup under load, and later restores the cluster from it. The archiver keeps running.
 pub fn restore_backup(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = current_revision(cluster)?;
     let backup = parse(&cluster.ios("backup ios.backup -o json")?)?;
@@ -40,21 +41,22 @@ pub fn restore_backup(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     cluster.finish_load(false)?;
     let changes = check_archive(cluster)?;
     let proof = restore(cluster, "ios.backup", &changes, revision)?;
-    start_anew(cluster).and_then(|()| took_effect(proof))
+    restart_load_on_empty_store(cluster).and_then(|()| took_effect(proof))
 }
 
-/// Goes back to a random revision in the archive. The archiver is stopped meanwhile.
+/// Restores the cluster to a random revision in the archive. The archiver is stopped meanwhile.
 pub fn restore_archive(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.finish_load(false)?;
     let changes = check_archive(cluster)?;
-    cluster.deployment().end_archiver(Signal::TERM)?;
+    cluster.deployment().stop_archiver(Signal::TERM)?;
     let revision = changes.choose(&mut cluster.rng).expect("the last write is a change").revision;
     let proof = restore(cluster, &format!("archive --at {revision}"), &changes, revision)?;
     cluster.deployment().start_archiver()?;
-    start_anew(cluster).and_then(|()| took_effect(proof))
+    restart_load_on_empty_store(cluster).and_then(|()| took_effect(proof))
 }
 
-/// Destroys the cluster, and restores `source`, which must have the state at `revision`.
+/// Destroys the cluster, restores it from `source`, and checks that it has the state at `revision`. Returns a
+/// description of the result for the report.
 fn restore(
     cluster: &mut TestCluster,
     source: &str,
@@ -70,13 +72,13 @@ fn restore(
     }
     cluster.ios("health --wait")?;
     ensure(current_revision(cluster)? > old_revision, "the revision has not grown at a restore")?;
-    let expected = lasting_state(changes, revision);
+    let expected = unleased_keys_at(changes, revision);
     let store = cluster.access.store(RESPONSE_TIMEOUT)?;
-    // The keys with a lease have to expire first.
+    // Retry, because the restored keys that have a lease must expire first.
     cluster.retry(|_| {
-        let mut found = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);
-        found.values_mut().for_each(|value| value.bytes = abridge(&value.bytes));
-        match found.keys().chain(expected.keys()).find(|key| found.get(*key) != expected.get(*key)) {
+        let mut restored = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);
+        restored.values_mut().for_each(|value| value.bytes = abridge(&value.bytes));
+        match restored.keys().chain(expected.keys()).find(|key| restored.get(*key) != expected.get(*key)) {
             Some(key) => Err(violation(format!("{source} does not restore {} as at {revision}", key.escape_ascii()))),
             None => Ok(()),
         }
@@ -85,7 +87,7 @@ fn restore(
 }
 
 /// The keys without a lease at `revision`.
-fn lasting_state(changes: &[Change], revision: Revision) -> BTreeMap<Vec<u8>, Value> {
+fn unleased_keys_at(changes: &[Change], revision: Revision) -> BTreeMap<Vec<u8>, Value> {
     let mut state = BTreeMap::new();
     for Change { key, value, .. } in changes.iter().take_while(|change| change.revision <= revision) {
         match value.as_ref().filter(|value| value.lease == LeaseId::NONE) {
@@ -96,15 +98,16 @@ fn lasting_state(changes: &[Change], revision: Revision) -> BTreeMap<Vec<u8>, Va
     state
 }
 
-/// Empties the restored store, because a history begins with an empty one, and starts new clients.
-fn start_anew(cluster: &mut TestCluster) -> Result<(), RunError> {
+/// Empties the restored store, because the checker expects a history to begin with an empty store. Then starts new
+/// clients.
+fn restart_load_on_empty_store(cluster: &mut TestCluster) -> Result<(), RunError> {
     // The restore may have brought back an old password.
     cluster.deployment().change_password()?;
     cluster.access.store(RESPONSE_TIMEOUT)?.range("").delete().map_err(violation)?;
     start_load(cluster)
 }
 
-/// Starts the clients once the archive has begun, so that it must have all their changes.
+/// Starts the clients once the archive has caught up, so that the archive must contain all their changes.
 pub fn start_load(cluster: &mut TestCluster) -> Result<(), RunError> {
     let start = current_revision(cluster)?;
     await_archived(cluster, start)?;
@@ -117,7 +120,8 @@ fn current_revision(cluster: &TestCluster) -> Result<Revision, RunError> {
     Ok(read.map_err(violation)?.revision)
 }
 
-/// `ios backup inspect` fails if the archive has a gap or a damaged file.
+/// Waits until the archive reaches `revision`. `ios backup inspect` also fails if the archive has a gap or a corrupted
+/// file.
 fn await_archived(cluster: &mut TestCluster, revision: Revision) -> Result<(), RunError> {
     cluster.retry(|cluster| {
         let summary = parse(&cluster.ios("backup inspect archive -o json")?)?;
@@ -128,18 +132,20 @@ fn await_archived(cluster: &mut TestCluster, revision: Revision) -> Result<(), R
 
 /// Checks that the archive has exactly the changes of the load that has just finished, and returns them.
 pub fn check_archive(cluster: &mut TestCluster) -> Result<Vec<Change>, RunError> {
-    let watched = cluster.observed.last().expect("a load has finished").watched.clone().map_err(violation)?;
+    let watched = cluster.finished_loads.last().expect("a load has finished").watched.clone().map_err(violation)?;
     let [first, last] = [0, watched.changes.len() - 1].map(|at| watched.changes[at].revision);
     await_archived(cluster, last)?;
     let history = cluster.ios(&format!("history --prefix= --archive archive --from {first} --to {last} -o json"))?;
     let origin = unix_ns() - cluster.now().0;
     compare(&history, &watched, |arrival| {
-        let follows_jump = cluster.clock_jumps.iter().any(|jump| (*jump..*jump + AFTER_A_JUMP).contains(&arrival));
+        let follows_jump = cluster.clock_jumps.iter().any(|jump| (*jump..*jump + CLOCK_JUMP_GRACE).contains(&arrival));
         (!follows_jump).then_some(UnixTime((origin + arrival.0) / 1_000_000))
     })?;
     Ok(watched.changes)
 }
 
+/// Compares the archive's `history` with the changes that the watches received. `time_of_day` converts the arrival time
+/// of a change, and returns `None` if the change's timestamp must not be checked.
 fn compare(
     history: &str,
     watched: &WatchedChanges,

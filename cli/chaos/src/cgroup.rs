@@ -8,7 +8,7 @@ use std::{
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Dropping this removes the cgroup, if its processes have ended.
+/// Dropping this removes the cgroup, if its processes have exited.
 pub struct Cgroup(PathBuf);
 
 impl Cgroup {
@@ -16,7 +16,7 @@ impl Cgroup {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let (parent, limit, swap) = match own.lines().find_map(|line| line.split_once(":memory:")) {
             Some((_, path)) => (format!("{ROOT}/memory{path}"), "memory.limit_in_bytes", "memory.swappiness"),
-            // In version 2, only the root may have both processes and children with limits.
+            // In cgroup v2, only the root cgroup may have both processes and children with limits.
             None => (ROOT.to_owned(), "memory.max", "memory.swap.max"),
         };
         let group = Self(Path::new(&parent).join(format!("ios-chaos-{}-{name}", std::process::id())));
@@ -29,8 +29,8 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// A command that joins the cgroup and then becomes `inner`, which so finds its limit at its start. The environment
-    /// is empty, so that no variable changes a setting.
+    /// A command that joins the cgroup and then executes `inner`, so that `inner` already sees its memory limit at
+    /// startup. The environment is empty, so that no variable changes a setting.
     pub fn wrap(&self, inner: &Command) -> Command {
         let mut command = Command::new("/bin/sh");
         command.env_clear().args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);

@@ -29,7 +29,8 @@ const LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump in seconds. The smallest is far shorter than a client session's lifetime, and the largest
 /// is longer than that lifetime.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
-/// Fewest and most jumps. About a third of them leave no trace, so the jumps go on until one does.
+/// The minimum and maximum number of jumps. About a third of all jumps have no visible effect, so the jumps continue
+/// until one does.
 const JUMP_COUNT: (usize, usize) = (3, 12);
 /// Timeout for a transfer of leadership.
 const TRANSFER_TIMEOUT: Nanos = Nanos::secs(5);
@@ -38,7 +39,7 @@ const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
 const JUMP_INTERVAL: (Nanos, Nanos) = (Nanos::millis(500), Nanos::millis(1500));
 const DAY: i64 = 86_400;
-/// Errors of the time of day, in seconds. With the first and the last, no certificate seems valid.
+/// Offsets of the time of day, in seconds. With the first and the last offset, all certificates appear invalid.
 const DATE_ERRORS: [i64; 5] = [-30 * DAY, -120, 45, 30 * DAY, 400 * DAY];
 
 /// Makes the clock of one member jump several times, forward and back.
@@ -75,8 +76,8 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("n{id}, the leader: {jumps}; {observed_jumps} of them affected log time or caused a step-down"))
 }
 
-/// Sets the leader's time of day wrong, and corrects it without a restart. The check of the archive later shows that
-/// the other members have outvoted it.
+/// Gives the leader a wrong time of day, and corrects it without a restart. The check of the archive later shows that
+/// the other members' clocks have outvoted the wrong one.
 pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
     let id = cluster.pick_member();
@@ -103,7 +104,8 @@ pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim}: an error of {error:+} s was reported"))
 }
 
-/// Returns the file for [`set_offset`]. `settings` are variables for the library.
+/// Restarts a member under `faketime`, and returns the file for [`set_offset`]. `settings` are environment variables
+/// for that library.
 fn restart_with_false_clock(
     cluster: &mut TestCluster,
     id: u8,
@@ -136,7 +138,7 @@ fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64)
 fn count_step_downs(cluster: &TestCluster, id: u8) -> usize {
     let log = cluster.members.get(id).log();
     let is_step_down =
-        |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|why| line.contains(why));
+        |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|reason| line.contains(reason));
     log.lines().filter(is_step_down).count()
 }
 
@@ -150,7 +152,7 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
         Some(leader) if leader == id => true,
         Some(leader) => {
             let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
-            // The answer is ignored: the next poll shows whether the transfer succeeded.
+            // The response is ignored, because the next poll shows whether the transfer succeeded.
             let _ = send_request(cluster.members.get(leader).target(), &request, TRANSFER_TIMEOUT);
             false
         }

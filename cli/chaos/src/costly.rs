@@ -1,7 +1,9 @@
-//! `ios-chaos costly`: a limited user and a stranger attack three members that have default settings and little memory.
+//! `ios-chaos costly`: a limited user and an unauthenticated client attack three members that have default settings and
+//! little memory.
 //!
-//! In each round the user builds a hostile state. She sends a batch of one of the search's worst requests, and batches
-//! of random others. The stranger sends batches of random requests. Meanwhile another user refreshes a lease.
+//! In each round, the limited user builds a hostile state. She then sends a batch of copies of one of the worst
+//! requests that the search has found, and batches of random other requests. The unauthenticated client only sends
+//! batches. Meanwhile another user refreshes a lease, which must not expire.
 
 use crate::{cgroup::Cgroup, costly_tls, steps::longest_step_us};
 use clap::Args;
@@ -12,7 +14,10 @@ use iosdb::{
     output::line,
     own_path,
 };
-use iosdb_chaos::{Caller, Case, Effect, Ports, Scene, Sender, Stage, User, Wire, add_users, pause, worst};
+use iosdb_chaos::{
+    Caller, Case, Effect, EncodedRequest, Ports, Sender, StateBuilder, StateParameters, User, add_users, pause,
+    worst_cases,
+};
 use iosdb_core::{
     LeaseId, Nanos, Time, View,
     message::{Admin, ClientResponse, Status},
@@ -44,10 +49,10 @@ const LIMITS: UserLimits = UserLimits {
 };
 /// Bytes of the quota for each unit of a state's size. States fill most of the quota.
 const UNIT_BYTES: u64 = 480;
-/// The sizes of batches. The largest is just within the user's rate.
+/// The numbers of copies in a batch. The largest is just within the user's rate limit.
 const COPIES: [usize; 3] = [8, 128, 900];
-/// How long a sender waits for the answers to a batch.
-const PATIENCE: Nanos = Nanos::secs(1);
+/// How long a sender waits for the responses to a batch.
+const BATCH_TIMEOUT: Nanos = Nanos::secs(1);
 const TICK: Nanos = Nanos::millis(10);
 const LEASE: LeaseId = LeaseId(1 << 40);
 const LEASE_TTL: Nanos = Nanos::secs(5);
@@ -96,8 +101,8 @@ fn ports(member: &MemberProcess) -> Ports {
 
 pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandError> {
     raise_file_limit(4096);
-    let program = options.ios.clone().map_or_else(own_path, Ok)?;
-    costly_tls::run(&program, &options.data, options.tls_length, options.step_at_most)?;
+    let binary = options.ios.clone().map_or_else(own_path, Ok)?;
+    costly_tls::run(&binary, &options.data, options.tls_length, options.step_at_most)?;
     if options.only_tls {
         return Ok(Exit::Ok);
     }
@@ -105,7 +110,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     let groups = groups.map_err(|error| CommandError::system("create a cgroup, which needs root", error))?;
     let directory = TempDir::create(&options.data)?;
     let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
-    let mut cluster = LocalCluster::prepare(&program, directory.path(), "", &addresses)?;
+    let mut cluster = LocalCluster::prepare(&binary, directory.path(), "", &addresses)?;
     start(&mut cluster, &groups)?;
     cluster.await_leader(START_TIMEOUT)?;
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
@@ -127,12 +132,12 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     start(&mut cluster, &groups)?;
     let applied = after.iter().map(|status| status.applied).max();
     let deadline = now() + START_TIMEOUT;
-    let is_back = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
-    let are_back = || statuses().iter().filter(is_back).count() == members.len();
-    while !are_back() && cluster.check().is_ok() && now() < deadline {
+    let has_recovered = |status: &&Status| status.leader.is_some() && Some(status.applied) >= applied;
+    let all_recovered = || statuses().iter().filter(has_recovered).count() == members.len();
+    while !all_recovered() && cluster.check().is_ok() && now() < deadline {
         pause(Nanos::millis(200));
     }
-    report.require(are_back(), "not all members restart");
+    report.require(all_recovered(), "not all members restart");
     report.observe(&cluster);
     report.step_us = cluster.members().iter().filter_map(longest_step_us).max();
     report.require(report.step_us.is_some(), "the members logged no long step: the load is too light to tell");
@@ -140,7 +145,7 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     report.finish(global)
 }
 
-/// Kills the members that run, and starts all.
+/// Kills the running members, and starts all members in their cgroups.
 fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandError> {
     cluster.ids().for_each(|id| _ = cluster.get_mut(id).kill());
     for (id, group) in cluster.ids().zip(groups) {
@@ -152,12 +157,13 @@ fn start(cluster: &mut LocalCluster, groups: &[Cgroup]) -> Result<(), CommandErr
 }
 
 fn status(root: &Sender, member: Ports) -> Option<Status> {
-    let mut exchange = root.prepare(member, &Wire::Message(Admin::Status.into()), 1).ok()?;
+    let mut exchange = root.prepare(member, &EncodedRequest::Message(Admin::Status.into()), 1).ok()?;
     exchange.await_responses().ok()?;
     if let ClientResponse::Status { status, .. } = exchange.responses.pop()? { Some(*status) } else { None }
 }
 
-/// Runs both attackers. This thread refreshes the lease and watches the memory, until the time is up or a member dies.
+/// Runs both attackers. This thread refreshes the lease and monitors the members' memory, until the time is up or a
+/// member exits.
 fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) -> io::Result<()> {
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
     let mut holder = User::new(Some("bob"), members[0])?;
@@ -172,9 +178,9 @@ fn attack(cluster: &LocalCluster, options: &CostlyOptions, report: &mut Report) 
             .map(|caller| scope.spawn(move || Attacker::run(caller, members, options, is_over)));
         while now() < end && report.observe(cluster) {
             let start = now();
-            // A refresh may fail. What counts is whether the lease exists in the end.
+            // A single refresh may fail. The check is whether the lease still exists at the end.
             let _ = holder.write(&[Operation::Refresh { leases: List::new(&lease) }]);
-            report.refresh = report.refresh.max(now().since(start));
+            report.slowest_refresh = report.slowest_refresh.max(now().since(start));
             pause(Nanos::secs(1));
         }
         is_over.store(true, Relaxed);
@@ -197,52 +203,55 @@ struct Load {
 struct Attacker<'a> {
     sender: Sender,
     members: &'a [Ports],
-    random: ChaCha8Rng,
+    rng: ChaCha8Rng,
     load: Load,
 }
 
 impl<'a> Attacker<'a> {
     fn run(caller: Caller, members: &'a [Ports], options: &CostlyOptions, is_over: &AtomicBool) -> io::Result<Load> {
-        let random = ChaCha8Rng::seed_from_u64(options.seed ^ caller as u64);
-        let mut attacker = Self { sender: Sender::new(caller, members[0])?, members, random, load: Load::default() };
+        let rng = ChaCha8Rng::seed_from_u64(options.seed ^ caller as u64);
+        let mut attacker = Self { sender: Sender::new(caller, members[0])?, members, rng, load: Load::default() };
         let is_own = |case: &Case| case.caller == caller;
         let cases: Vec<Case> = Case::all().into_iter().filter(is_own).collect();
-        let worst = worst();
+        let worst_cases = worst_cases();
         let size = (options.quota / UNIT_BYTES) as usize;
-        let mut stage = (caller == Caller::Limited).then(|| Stage::new(members[0], size)).transpose()?;
+        let mut builder = (caller == Caller::Limited).then(|| StateBuilder::new(members[0], size)).transpose()?;
         for (state, case) in
-            worst.iter().filter(|(_, case)| is_own(case)).cycle().take_while(|_| !is_over.load(Relaxed))
+            worst_cases.iter().filter(|(_, case)| is_own(case)).cycle().take_while(|_| !is_over.load(Relaxed))
         {
-            // Her limits may refuse a part of the state. She goes on with the rest.
-            if let Some(Err(error)) = stage.as_mut().map(|stage| stage.clear().and_then(|()| stage.build(state))) {
+            // The user's limits may reject a part of the state. The attack continues with the part that was built.
+            if let Some(Err(error)) =
+                builder.as_mut().map(|builder| builder.clear().and_then(|()| builder.build(state)))
+            {
                 tracing::info!(state = state.name, %error, "incomplete state");
             }
-            let scene = stage.as_ref().map_or(Scene::new(size), |stage| stage.scene.clone());
-            attacker.send(*case, &scene, COPIES[2], state.name);
+            let parameters = builder.as_ref().map_or(StateParameters::new(size), |builder| builder.parameters.clone());
+            attacker.send(*case, &parameters, COPIES[2], state.name);
             for copies in COPIES {
-                let case = *cases.choose(&mut attacker.random).expect("every caller has cases");
-                attacker.send(case, &scene, copies, state.name);
+                let case = *cases.choose(&mut attacker.rng).expect("every caller has cases");
+                attacker.send(case, &parameters, copies, state.name);
             }
         }
         Ok(attacker.load)
     }
 
-    fn send(&mut self, case: Case, scene: &Scene, copies: usize, state: &str) {
-        let member = *self.members.choose(&mut self.random).expect("there are members");
-        let mut exchange = match self.sender.prepare(member, &case.request.encode(scene, case.shape), copies) {
+    fn send(&mut self, case: Case, parameters: &StateParameters, copies: usize, state: &str) {
+        let member = *self.members.choose(&mut self.rng).expect("there are members");
+        let mut exchange = match self.sender.prepare(member, &case.request.encode(parameters, case.shape), copies) {
             Ok(exchange) => exchange,
             Err(error) => {
                 tracing::info!(%case, %error, "not sent");
-                return pause(PATIENCE);
+                return pause(BATCH_TIMEOUT);
             }
         };
         let start = now();
         let waits = case.request.effect == Effect::Waits;
-        let mut moved_at = start;
-        while now().since(start) < PATIENCE {
-            let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.has_response() };
+        let mut last_transfer_at = start;
+        while now().since(start) < BATCH_TIMEOUT {
+            let is_done =
+                if waits { now().since(last_transfer_at) > TICK.times(20) } else { exchange.has_all_responses() };
             if exchange.run_iteration() {
-                moved_at = now();
+                last_transfer_at = now();
             } else if is_done {
                 break;
             }
@@ -255,13 +264,13 @@ impl<'a> Attacker<'a> {
 
 #[derive(Default)]
 struct Report {
-    /// Of the limited user, and of the unauthenticated client.
+    /// The load that the limited user and the unauthenticated client have generated, in this order.
     loads: [Load; 2],
-    /// Resident memory of each member. The cgroup's own peak says little, because the page cache fills it.
+    /// The peak resident memory of each member. The cgroup's own peak says little, because it includes the page cache.
     peak_mib: [u64; 3],
     step_us: Option<u64>,
     /// The slowest refresh of the other user's lease.
-    refresh: Nanos,
+    slowest_refresh: Nanos,
     violations: Vec<String>,
 }
 
@@ -270,7 +279,7 @@ impl Report {
         self.violations.extend((!holds).then(|| violation.to_owned()));
     }
 
-    /// Reads the peaks of memory. Returns whether all members are alive.
+    /// Updates the peak memory of each member. Returns whether all members are alive.
     fn observe(&mut self, cluster: &LocalCluster) -> bool {
         cluster
             .members()
@@ -280,8 +289,8 @@ impl Report {
     }
 
     fn finish(self, global: &Global) -> Result<Exit, CommandError> {
-        let Self { loads: [user, unauthenticated], peak_mib, step_us, refresh, violations } = self;
-        let refresh_ms = refresh.0 / 1_000_000;
+        let Self { loads: [user, unauthenticated], peak_mib, step_us, slowest_refresh, violations } = self;
+        let refresh_ms = slowest_refresh.0 / 1_000_000;
         if global.output == Some(Format::Json) {
             line(json!({
                 "user_batches": user.batches, "user_successes": user.successes,
@@ -306,7 +315,7 @@ impl Report {
     }
 }
 
-/// The highest resident memory of a member in bytes. `None` once its process has ended.
+/// The peak resident memory of a member in bytes. `None` once its process has exited.
 fn peak_memory(member: &MemberProcess) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", member.pid()?.as_raw_nonzero())).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

@@ -40,7 +40,7 @@ use std::{
 const START_TIMEOUT: Nanos = Nanos::secs(120);
 /// How long an honest client, or an attacker, waits for a response.
 const TIMEOUT: Nanos = Nanos::secs(10);
-/// The connections that attack one port at the same moment.
+/// The number of connections that attack one port simultaneously.
 const BURST: usize = 24;
 /// The length of a flood of records on one connection.
 const FLOOD_BYTES: usize = 128 << 10;
@@ -65,7 +65,7 @@ enum Attack {
     RepeatedIntermediates,
     /// Different intermediate certificates have one name, so each could have issued each other.
     IntermediatesWithOneName,
-    /// Many intermediate certificates claim to come from the members' authority, so each costs a signature.
+    /// Many intermediate certificates name the members' authority as their issuer, so each costs a signature check.
     ForgedIntermediates,
     /// A certificate has as many names as fit into a handshake.
     HugeCertificate,
@@ -91,8 +91,9 @@ const ATTACKS: [Attack; 10] = [
     Attack::OneByteRecords,
 ];
 
-/// Runs the attacks for `length`, and at least once each. Fails if the cluster suffers.
-pub fn run(program: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Result<(), CommandError> {
+/// Runs the attacks for `length`, and each at least once. Fails if a member exits, an election happens, an honest
+/// client is not served, or a step takes too long.
+pub fn run(binary: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> Result<(), CommandError> {
     let directory = TempDir::create(data)?;
     let root = directory.path();
     let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
@@ -100,7 +101,7 @@ pub fn run(program: &Path, data: &Path, length: Nanos, step_at_most: Nanos) -> R
     write_hostile_chains(root).map_err(|error| CommandError::system("write certificates", error))?;
     let tls = Tls::with_certificate(root.join("ca.crt"), root.join("member.crt"), root.join("member.key"));
     let tls = tls.map_err(|error| CommandError::system("read a certificate", error))?;
-    let mut cluster = LocalCluster::prepare(program, root, SETTINGS, &addresses)?;
+    let mut cluster = LocalCluster::prepare(binary, root, SETTINGS, &addresses)?;
     cluster.set_tls(Some(&tls));
     cluster.ids().try_for_each(|id| start(cluster.get_mut(id)))?;
     let leader = cluster.await_leader(START_TIMEOUT)?;
@@ -185,7 +186,8 @@ fn serve_honest_parties(
 
 /// Attacks one port in rounds until `is_over`. Returns the number of handshakes that the port has responded to.
 fn flood(root: &Path, port: SocketAddr, alpn: &[u8], is_over: &AtomicBool) -> usize {
-    // Members give each IP address its turn, so they cannot tell an attacker from an honest party at the same address.
+    // Members schedule handshakes fairly among IP addresses, so they cannot tell an attacker from an honest client at
+    // the same address. Therefore the attacker uses an address of its own.
     let source = unique_loopback_address();
     let mut handshakes = 0;
     loop {
@@ -251,7 +253,7 @@ impl Attack {
     fn second_flight(self, session: &mut ClientConnection) -> Vec<u8> {
         let mut flight = take_output(session);
         let updates_per_byte = match self {
-            // `rustls` permits 32 in a row.
+            // `rustls` permits at most 32 key updates in a row.
             Self::KeyUpdates => 30,
             Self::OneByteRecords => 0,
             _ => return flight,
@@ -295,7 +297,8 @@ fn take_output(session: &mut ClientConnection) -> Vec<u8> {
     output
 }
 
-/// Reads until the client has computed its part of the handshake. Returns false if the member has ended it instead.
+/// Reads until the client has computed its part of the handshake. Returns false if the member has aborted the
+/// handshake.
 fn await_server_flight(socket: &mut TcpStream, session: &mut ClientConnection) -> bool {
     while session.is_handshaking() {
         if !matches!(session.read_tls(socket), Ok(1..)) || session.process_new_packets().is_err() {

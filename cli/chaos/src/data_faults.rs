@@ -1,7 +1,7 @@
 //! Data faults: flipped bits, zeros, a deleted log file, copies of the directory, an empty directory.
 //!
-//! A member is repaired before the next member is damaged. The cluster promises to survive only one damaged member at
-//! a time.
+//! One member is repaired before the next member is corrupted, because the cluster only promises to survive one
+//! corrupted member at a time.
 
 use crate::{
     deployment::{CLIENT_PORT, PEER_PORT},
@@ -28,14 +28,14 @@ use std::{
 
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
-/// A snapshot may replace a damaged file before anything reads it. The damage is then repeated, at most this often.
+/// A snapshot may replace a corrupted file before anything reads it. The fault is then repeated, at most this often.
 const CORRUPTION_ATTEMPTS: usize = 12;
-/// How long a member may take to react to a bad directory: to refuse a wrong one, or to report damage in it.
+/// How long a member may take to react to a bad data directory: to reject a wrong one, or to report corruption in it.
 const REACTION_TIMEOUT: Nanos = Nanos::secs(20);
 /// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
-/// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
+/// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the corruption.
 pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     cluster.stop(id)?;
@@ -64,7 +64,7 @@ fn flip_one_bit(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError
     files.extend(list_directory(&Directory::disk_path(data).join("snap"))?);
     let Some(path) = files.get(cluster.rng.random_range(0..files.len().max(1))) else { return Ok(false) };
     let mut bytes = fs::read(path).map_err(|error| system_error("read a file to be damaged", error))?;
-    let nonzero_offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+    let nonzero_offsets: Vec<usize> = (0..bytes.len()).filter(|offset| bytes[*offset] != 0).collect();
     if nonzero_offsets.is_empty() {
         return Ok(false);
     }
@@ -100,8 +100,8 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     }
 }
 
-/// Stops a member, and turns all that it has last written to its log into zeros: records and their id slots.
-pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+/// Stops a member, and overwrites its most recent writes to the log with zeros: both the records and their id slots.
+pub fn zero_log_tail(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
     for _ in 0..CORRUPTION_ATTEMPTS {
@@ -111,7 +111,7 @@ pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         let mut zeros = 0;
         for (path, offsets) in changed_bytes(earlier) {
             let mut bytes = read(&path)?;
-            offsets.iter().for_each(|at| bytes[*at] = 0);
+            offsets.iter().for_each(|offset| bytes[*offset] = 0);
             write(&path, bytes)?;
             zeros += offsets.len();
         }
@@ -125,12 +125,12 @@ pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 }
 
 /// Flips a bit in the snapshot or in a new record of a running member. Its scrubber must find and replace the file.
-pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+pub fn bit_rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
     let data = cluster.members.get(id).data.clone();
-    let reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
-    let reports_before = reports(cluster);
+    let count_reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
+    let reports_before = count_reports(cluster);
     for _ in 0..CORRUPTION_ATTEMPTS {
         let earlier = read_files(&Directory::disk_path(&data).join("log"))?;
         cluster.await_recovery()?;
@@ -140,18 +140,24 @@ pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
                 .map(|(path, bytes)| (path, bytes.len() / 2)),
             false => changed_bytes(earlier).next().map(|(path, offsets)| (path, offsets[offsets.len() / 2])),
         };
-        let Some((path, at)) = target else { continue };
-        // The member may remove the file at any moment.
-        let (Ok(file), mut byte) = (File::options().read(true).write(true).open(&path), [0]) else { continue };
-        let Ok(()) = file.read_exact_at(&mut byte, at as u64) else { continue };
-        let rotten = [byte[0] ^ 1];
-        file.write_all_at(&rotten, at as u64).map_err(|error| system_error("damage a file", error))?;
-        cluster.require(RECOVERY_TIMEOUT, &format!("n{id} replaces {}, damaged at {at}", path.display()), |_| {
-            File::open(&path).and_then(|file| file.read_exact_at(&mut byte, at as u64)).is_err() || byte != rotten
-        })?;
-        if reports(cluster) > reports_before {
+        let Some((path, offset)) = target else { continue };
+        // The member may remove the file at any time.
+        let Ok(file) = File::options().read(true).write(true).open(&path) else { continue };
+        let mut byte = [0];
+        let Ok(()) = file.read_exact_at(&mut byte, offset as u64) else { continue };
+        let corrupted_byte = [byte[0] ^ 1];
+        file.write_all_at(&corrupted_byte, offset as u64).map_err(|error| system_error("damage a file", error))?;
+        cluster.require(
+            RECOVERY_TIMEOUT,
+            &format!("n{id} replaces {}, damaged at {offset}", path.display()),
+            |_| {
+                File::open(&path).and_then(|file| file.read_exact_at(&mut byte, offset as u64)).is_err()
+                    || byte != corrupted_byte
+            },
+        )?;
+        if count_reports(cluster) > reports_before {
             let name = path.file_name().unwrap_or_default().display();
-            return took_effect(format!("{victim} found the damage at byte {at} of {name}, and replaced the file"));
+            return took_effect(format!("{victim} found the damage at byte {offset} of {name}, and replaced the file"));
         }
     }
     no_effect(format!("{victim} removed each damaged file without a report"))
@@ -166,24 +172,24 @@ fn read_files(dir: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, RunError> {
 fn changed_bytes(earlier: BTreeMap<PathBuf, Vec<u8>>) -> impl Iterator<Item = (PathBuf, Vec<usize>)> {
     earlier.into_iter().filter_map(|(path, old)| {
         let new = fs::read(&path).ok().filter(|new| *new != old && new.len() == old.len())?;
-        Some((path, (0..new.len()).filter(|at| new[*at] != old[*at]).collect()))
+        Some((path, (0..new.len()).filter(|offset| new[*offset] != old[*offset]).collect()))
     })
 }
 
 /// Starts a copy of a running member, with its certificates, on the spare host. The copy must go into quarantine, and
-/// the original must go on.
+/// the original must keep running.
 pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
     let mut clone = cluster.deployment().on_spare_host(id);
     pause_member(cluster, id)?;
-    // Another thread may still be in a system call that renames a file.
+    // Wait briefly, because one of the member's threads may still be in a system call that renames a file.
     cluster.wait(Nanos::millis(100))?;
     copy_directory(&cluster.members.get(id).data, &clone.data)?;
     cluster.signal(id, Signal::CONT)?;
     let [peer, client] = [PEER_PORT, CLIENT_PORT].map(|port| format!("0.0.0.0:{port}"));
     clone.start(&["--listen-peer", &peer, "--listen-client", &client], &[])?;
-    // Its certificate is not valid for the spare host, so only its log can tell.
+    // The clone's certificate is not valid for the spare host, so its status cannot be queried. Read its log instead.
     let reason = "in quarantine: its data directory is an old copy or a clone";
     cluster
         .require(REACTION_TIMEOUT, &format!("the clone of {victim} is {reason}"), |_| clone.log().contains(reason))?;
@@ -192,8 +198,8 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     took_effect(format!("the clone of {victim}: {reason}"))
 }
 
-/// Starts a damaged member and checks that it answers a status request. If `ios fsck` finds damage in the replicated
-/// log, the member must also report missing records in its process log.
+/// Starts a corrupted member and checks that it responds to a status request. If `ios fsck` finds corruption in the
+/// replicated log, the member must also report missing records in its process log.
 fn restart_corrupted(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     let is_log_corrupted = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
@@ -206,7 +212,7 @@ fn restart_corrupted(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> 
             "n{id} does not start, although its peers can repair its data: {last_line}"
         )));
     }
-    // Another thread writes the process log, so the member may answer before the message appears there.
+    // Another thread writes the process log, so the member may respond before the message appears there.
     let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_RECORDS_MESSAGE);
     if is_log_corrupted && !cluster.wait_until(REACTION_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
@@ -214,10 +220,11 @@ fn restart_corrupted(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> 
     Ok(())
 }
 
-/// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
+/// Replaces the directory of a member with an older copy, which the other members must reject. Then restores the
 /// original directory.
 ///
-/// The copy starts with the incarnation that the others have seen last, so only its token gives it away.
+/// The copy starts with the incarnation number that the other members have seen last, so only its token reveals that it
+/// is a copy.
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
@@ -248,7 +255,8 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     fs::create_dir(&data).map_err(|error| system_error("make a directory", error))?;
     expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
-    // Behind the relay, the others may know the member by another address. It is then refused, but not displaced.
+    // Because of the relay, the other members may know this member by another address. They then reject its
+    // connections, but it does not go into quarantine. So several reasons are accepted.
     let reason = expect_rejection(cluster, id, &["it began empty", "empty or replaced", "from the same backup"])?;
     remove_directory(&data)?;
     rename(&original, &data)?;
@@ -256,7 +264,8 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     took_effect(format!("n{id}: {reason}"))
 }
 
-/// Starts a member, waits until it is in quarantine or refused for an expected reason, and stops it.
+/// Starts a member, waits until it is in quarantine or rejected by its peers for one of the `expected` reasons, and
+/// stops it. Returns the reason.
 fn expect_rejection(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Result<String, RunError> {
     cluster.start(id)?;
     let mut reason = String::new();

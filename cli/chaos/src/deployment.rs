@@ -1,5 +1,5 @@
 //! A cluster as `docs/start/three-machines.md` sets it up, with worker threads and an archive. All members have the
-//! same `ios.toml`. The operator works on the router, in the directory of the run.
+//! same `ios.toml`. The operator's commands run on the [router](crate::hosts), in the directory of the run.
 
 use crate::{
     access::{APP_PASSWORD, APP_USER, GUEST, Secrets, TOKEN_USER},
@@ -22,11 +22,13 @@ use std::{
 
 pub const PEER_PORT: u16 = 8090;
 pub const CLIENT_PORT: u16 = 8080;
-/// The connections of this host bypass the relay, which tells members apart by their hosts.
+/// The last byte of the spare host's address. Its connections bypass the relay, which identifies members by their
+/// hosts.
 const SPARE_HOST: u8 = 100;
-/// In the order of [`Secrets::files`].
+/// The environment variables for the files of [`Secrets::files`], in the same order.
 const TLS_VARIABLES: [&str; 3] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"];
-/// Segments are so small that a slow load fills them too. A pass of the scrubber is shorter than a file's life.
+/// The segments are so small that even a slow load fills them. The scrubber is fast enough to check each file before
+/// the file is removed.
 const SETTINGS: &str = "\
 [node]
 disk = \"1GiB\"
@@ -39,7 +41,7 @@ scrub_pause = \"50ms\"
 segment_bytes = 1048576
 segment_records = 256
 ";
-/// The load needs this one setting.
+/// A soak uses the default settings, except for this one, which the load needs.
 const SOAK_SETTINGS: &str = "[node]\nparticipant_read = true\n";
 
 #[derive(Debug)]
@@ -47,16 +49,16 @@ pub struct Deployment {
     root: PathBuf,
     is_soak: bool,
     pub secrets: Secrets,
-    /// One for each member, and last a spare one.
+    /// One host for each member, followed by the spare host.
     hosts: Vec<Host>,
-    /// What `ios tls init` has printed.
+    /// The `[tls]` table that `ios tls init` has printed.
     tls_table: String,
-    /// The process of `ios backup --follow`. It ends with this thread.
+    /// The process of `ios backup --follow`. It is killed when the thread that started it exits.
     archiver: Option<Child>,
 }
 
 impl Deployment {
-    /// Returns once the cluster serves its users.
+    /// Sets up and starts the cluster. Returns once it is healthy, has its users, and the archiver is started.
     pub fn start(root: &Path, chaos: &ChaosOptions, seed: u64) -> Result<(LocalCluster, Relay, Self), RunError> {
         let nodes = chaos.nodes;
         let is_soak = chaos.soak;
@@ -76,7 +78,7 @@ impl Deployment {
         let mut members = LocalCluster::new(&root.join("ios"), root);
         for host in &deployment.hosts[..nodes.into()] {
             let member = members.add((host.address, CLIENT_PORT).into());
-            deployment.place(member, host);
+            deployment.assign_host(member, host);
             member.format()?;
         }
         members.set_tls(Some(&deployment.secrets.tls("root")?));
@@ -96,7 +98,7 @@ impl Deployment {
         write(&self.root.join("ios.toml"), [settings, &String::from_iter(tables), &self.tls_table].concat())
     }
 
-    /// Makes the certificates of all clients with the authority in `directory`.
+    /// Issues the certificates of all clients with the authority in `directory`.
     pub fn issue_certificates(&self, directory: &str) -> Result<(), RunError> {
         let mut users = self.member_users().chain(["backup", APP_USER, GUEST].map(String::from));
         users.try_for_each(|user| self.ios(&format!("tls issue {user} --dir {directory}")).map(drop))
@@ -134,19 +136,19 @@ impl Deployment {
         let mut member = MemberProcess::new(&self.root.join("ios"), &self.root, id, (host.address, CLIENT_PORT).into());
         member.data = self.root.join("spare");
         member.log_file = self.root.join("spare.log");
-        self.place(&mut member, host);
+        self.assign_host(&mut member, host);
         member
     }
 
     /// Makes a member run on `host`, with the certificate of its own user.
-    fn place(&self, member: &mut MemberProcess, host: &Host) {
+    fn assign_host(&self, member: &mut MemberProcess, host: &Host) {
         let files = TLS_VARIABLES.into_iter().zip(self.secrets.files(&format!("member-{}", member.id)));
         member.wrapper = vec!["env".into()];
         member.wrapper.extend(files.map(|(name, path)| format!("{name}={}", path.display()).into()));
         member.wrapper.extend(host.wrapper());
     }
 
-    /// Runs `ios` as root, and returns what it prints. Any exit code except 0 is a violation.
+    /// Runs `ios` as the user `root`, and returns its standard output. Any exit code except 0 is a violation.
     pub fn ios(&self, arguments: &str) -> Result<String, RunError> {
         self.ios_with_input(arguments, "")
     }
@@ -159,7 +161,7 @@ impl Deployment {
         Ok(stdout.into_owned())
     }
 
-    /// Runs `ios` as root, whatever its exit code.
+    /// Runs `ios` as the user `root`, and returns its output regardless of the exit code.
     pub fn run(&self, arguments: &str, input: &str) -> Result<Output, RunError> {
         let run = || -> io::Result<Output> {
             let (stdin, mut writer) = io::pipe()?;
@@ -173,7 +175,7 @@ impl Deployment {
     fn command(&self, user: &str, arguments: &str) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "./ios"]).args(arguments.split(' '));
-        // The caller's variables are meant for another cluster.
+        // Remove the inherited variables of `ios`, because they are meant for another cluster.
         variables().iter().for_each(|name| _ = command.env_remove(name));
         command.envs(TLS_VARIABLES.into_iter().zip(self.secrets.files(user)));
         command.env("IOS_CONFIG", "ios.toml").current_dir(&self.root).process_group(0);
@@ -189,7 +191,7 @@ impl Deployment {
         Ok(())
     }
 
-    /// It is a violation if the archiver has ended by itself.
+    /// It is a violation if the archiver has exited on its own.
     pub fn check_archiver(&mut self) -> Result<(), RunError> {
         match self.archiver.as_mut().and_then(|child| child.try_wait().ok()?) {
             Some(status) => Err(violation(format!("the archiver has ended with {}", describe_exit(status)))),
@@ -197,8 +199,8 @@ impl Deployment {
         }
     }
 
-    /// Sends a signal to the archiver, and waits for its end.
-    pub fn end_archiver(&mut self, signal: Signal) -> Result<ExitStatus, RunError> {
+    /// Sends a signal to the archiver, and waits for it to exit.
+    pub fn stop_archiver(&mut self, signal: Signal) -> Result<ExitStatus, RunError> {
         self.check_archiver()?;
         let child = self.archiver.as_mut().expect("the archiver runs");
         kill_process(Pid::from_child(child), signal).map_err(|error| system_error("signal the archiver", error))?;

@@ -32,7 +32,7 @@ const DISK_FULL_MESSAGE: &str = "disk is full";
 const SYNC_DELAY: Nanos = Nanos::millis(1200);
 /// Shortest and longest time that a disk is stuck.
 const STUCK_DURATION: (Nanos, Nanos) = (Nanos::millis(2500), Nanos::millis(4000));
-/// How long to wait for a member under load to hit the injected error and stop.
+/// How long to wait for a member under load to hit the injected error and exit.
 const EXIT_TIMEOUT: Nanos = Nanos::secs(20);
 
 /// A mounted file system of limited size, unmounted when dropped.
@@ -71,7 +71,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     // Twice `FREE_BYTES`, because the member's log keeps growing until the member has stopped.
     let disk = match SmallDisk::mount(&mount_point, directory_size(&original)? + 2 * FREE_BYTES) {
         Ok(disk) => disk,
-        Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
+        Err(reason) => return skipped(format!("a small disk cannot be mounted: {reason}")),
     };
     cluster.stop(id)?;
     let data = mount_point.join("data");
@@ -92,8 +92,8 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     drop(disk);
     cluster.start(id)?;
     match full_for {
-        Some(length) => {
-            took_effect(format!("n{id} reported the full disk, and continued when space was free after {length}"))
+        Some(duration) => {
+            took_effect(format!("n{id} reported the full disk, and continued when space was free after {duration}"))
         }
         None => no_effect(format!("n{id} needed no new disk space within {FULL_DISK_TIMEOUT}")),
     }
@@ -110,11 +110,11 @@ fn fill_and_free(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Opt
     }
     let is_logged =
         cluster.wait_until(FULL_DISK_TIMEOUT, |cluster| cluster.members.get(id).log().contains(DISK_FULL_MESSAGE))?;
-    let length = if is_logged { Some(cluster.wait_between(FULL_DURATION.0, FULL_DURATION.1)?) } else { None };
+    let duration = if is_logged { Some(cluster.wait_between(FULL_DURATION.0, FULL_DURATION.1)?) } else { None };
     drop(file);
     fs::remove_file(filler).map_err(|error| system_error("free space on a disk", error))?;
     cluster.await_recovery()?;
-    Ok(length)
+    Ok(duration)
 }
 
 /// A `strace` process that injects faults into a running member.
@@ -168,7 +168,7 @@ impl Strace {
     fn terminate(&mut self) {
         if !self.has_exited() {
             let pid = rustix::process::Pid::from_child(&self.child);
-            // SIGTERM makes strace detach cleanly. An error means that strace has already ended.
+            // SIGTERM makes strace detach cleanly. An error means that strace has already exited.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             let _ = self.child.wait();
         }
@@ -182,7 +182,7 @@ impl Drop for Strace {
 }
 
 /// Each entry is a system call, the error injected into it, and the log message that is expected if the error is fatal.
-/// After a fatal error, the member must log that message and stop. The other errors may be temporary, so the member
+/// After a fatal error, the member must log that message and exit. The other errors may be temporary, so the member
 /// must keep running.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
@@ -193,7 +193,7 @@ const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
 /// Shortest and longest duration of a temporary error.
 const TRANSIENT_ERROR_DURATION: (Nanos, Nanos) = (Nanos::millis(200), Nanos::millis(2000));
 
-/// Makes system calls of a member fail. After an input/output error the member must stop, and must work again after a
+/// Makes system calls of a member fail. After an input/output error the member must exit, and must work again after a
 /// restart. It must survive all other errors.
 pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
@@ -201,7 +201,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let (call, error, message) = *INJECTED_ERRORS.choose(&mut cluster.rng).expect("the list is not empty");
     let strace = match Strace::attach(cluster, id, call, &format!("error={error}"))? {
         Ok(strace) => strace,
-        Err(why) => return skipped(why),
+        Err(reason) => return skipped(reason),
     };
     let Some(message) = message else {
         cluster.wait_between(TRANSIENT_ERROR_DURATION.0, TRANSIENT_ERROR_DURATION.1)?;
@@ -248,7 +248,7 @@ pub fn stuck_sync(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let delay = format!("delay_enter={}", SYNC_DELAY.0 / 1000);
     let strace = match Strace::attach(cluster, id, "fdatasync", &delay)? {
         Ok(strace) => strace,
-        Err(why) => return skipped(why),
+        Err(reason) => return skipped(reason),
     };
     cluster.wait_between(STUCK_DURATION.0, STUCK_DURATION.1)?;
     let injections = strace.injections();

@@ -24,7 +24,8 @@ use std::time::Duration;
 
 /// As the start of a range, this is the first possible key. As the end of a range, it means no upper bound.
 const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
-/// Without moves, the clients would gather at the member that has not failed for the longest time.
+/// A client moves to the next member after this many calls. Otherwise all clients would end up at the member that has
+/// gone longest without a fault.
 const CALLS_PER_MEMBER: u64 = 200;
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
@@ -54,11 +55,12 @@ impl FailoverClient {
         self.calls += 1;
         self.connection = (!self.calls.is_multiple_of(CALLS_PER_MEMBER)).then_some(connection);
         let revision = to_change_count(header.unwrap_or_default().revision);
-        let answers = commands.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
-        Outcome::Done { revision: Some(revision), answers: answers.collect() }
+        let replies =
+            commands.iter().zip(&responses).map(|(command, response)| to_command_reply(command, revision, response));
+        Outcome::Done { revision: Some(revision), answers: replies.collect() }
     }
 
-    /// Connects to the next member that answers a linearizable read. Without that read, an outage would fill the
+    /// Connects to the next member that responds to a linearizable read. Without that read, an outage would fill the
     /// history with writes whose outcome is unknown, and the checker would have to try all of them.
     pub fn connect(&mut self, timeout: Nanos) -> Option<EtcdClient> {
         let deadline = self.clock.now() + timeout;
@@ -76,14 +78,14 @@ impl FailoverClient {
     }
 }
 
-/// Sends the operations (`commands`) of one request. A single verb uses its own gRPC method, and several verbs are sent as
-/// one transaction. Returns one response per verb.
+/// Sends the `commands` of one request. A single command uses its own gRPC method, and several commands are sent as one
+/// transaction. Returns one response per command.
 fn send(
     connection: &mut EtcdClient,
     commands: &[StoreCommand],
     is_serializable: bool,
 ) -> Result<(Option<ResponseHeader>, Vec<Response>), CallError> {
-    let requests: Vec<Request> = commands.iter().map(|verb| request(verb, is_serializable)).collect();
+    let requests: Vec<Request> = commands.iter().map(|command| to_etcd_request(command, is_serializable)).collect();
     Ok(match &requests[..] {
         [Request::RequestRange(range)] => {
             let response: RangeResponse = connection.call("/etcdserverpb.KV/Range", range)?;
@@ -113,13 +115,13 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-fn request(verb: &StoreCommand, serializable: bool) -> Request {
+fn to_etcd_request(command: &StoreCommand, serializable: bool) -> Request {
     let range = |key: &Bytes| RangeRequest { key: key.clone(), serializable, ..Default::default() };
     let exists = |key: &Data| Request::RequestRange(RangeRequest { keys_only: true, ..range(&key.0) });
     let put = |key: &Data, value: &Data| {
         Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
     };
-    match verb {
+    match command {
         StoreCommand::Get { key } => Request::RequestRange(range(&key.0)),
         StoreCommand::Exists { key } => exists(key),
         StoreCommand::Count => {
@@ -162,12 +164,12 @@ fn request(verb: &StoreCommand, serializable: bool) -> Request {
     }
 }
 
-/// Translates a response. If the response does not fit the verb, the answer is an error, which the checker rejects.
+/// Translates a response. If the response does not fit the command, the reply is an error, which the checker rejects.
 /// `revision` has already been converted by [`to_change_count`].
-fn answer(verb: &StoreCommand, revision: u64, response: &Response) -> CommandReply {
+fn to_command_reply(command: &StoreCommand, revision: u64, response: &Response) -> CommandReply {
     let modified = |range: &RangeResponse| range.kvs.first().map(|pair| to_change_count(pair.mod_revision));
     let mismatch = || CommandReply::Error(format!("the response does not fit the request: {response:?}"));
-    match (verb, response) {
+    match (command, response) {
         (StoreCommand::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
             Some(pair) => CommandReply::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
             None => CommandReply::Missing,

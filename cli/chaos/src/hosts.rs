@@ -1,7 +1,8 @@
-//! Hosts for the members: each has its own name, network stack and address. They share the file system.
+//! Emulates a host for each member with Linux namespaces. Each host has its own name, network stack and address. All
+//! hosts share the file system.
 //!
-//! This process moves to a new host too, which routes between the others. No packet can leave them, and nothing remains
-//! of them when this process ends.
+//! This process moves to a new host too, the *router*, which forwards packets between the other hosts. No packet can
+//! leave this network, and the hosts disappear when this process exits.
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::{
@@ -18,12 +19,12 @@ const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 #[derive(Debug)]
 pub struct Host {
     pub address: Ipv4Addr,
-    /// Keeps the namespaces alive until its input is closed.
+    /// A process that keeps the namespaces alive until its standard input is closed.
     holder: Child,
 }
 
-/// Moves this thread, and all threads and processes that it starts later, to the router. The router itself receives the
-/// connections to `port` among the hosts 1 to 15.
+/// Moves this thread, and all threads and processes that it starts later, to the router. Connections to `port` between
+/// the hosts 1 to 15 are delivered to the router itself, so that the relay can intercept them.
 pub fn enter_router(port: u16) -> io::Result<()> {
     let router = Host::unconnected(ROUTER)?;
     let namespace = File::open(format!("/proc/{}/ns/net", router.holder.id()))?;
@@ -62,14 +63,14 @@ impl Host {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "--uts", "sh", "-c", "echo; exec cat"]);
         let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        // The line arrives once the namespaces exist.
+        // The shell prints an empty line once the namespaces exist.
         match holder.stdout.take().expect("it is piped").read_exact(&mut [0]) {
             Ok(()) => Ok(Self { address, holder }),
             Err(_) => Err(to_error(&holder.wait_with_output()?.stderr)),
         }
     }
 
-    /// The words that run a command on this host.
+    /// The prefix of a command line that runs the command on this host.
     pub fn wrapper(&self) -> Vec<OsString> {
         ["nsenter", "--net", "--uts", "--target", &self.holder.id().to_string()].map(OsString::from).into()
     }

@@ -31,7 +31,7 @@ const WRITE_INTERVAL: Nanos = Nanos::millis(30);
 const CALL_TIMEOUT: Nanos = Nanos::secs(5);
 /// The request timeout of the API server. It covers all attempts of a call.
 const REQUEST_TIMEOUT: Nanos = Nanos::secs(60);
-/// A run of two hours has Kubernetes' interval of five minutes.
+/// With this number, a run of two hours compacts every five minutes, as Kubernetes does.
 const COMPACTIONS_PER_RUN: u64 = 24;
 
 /// A directory below [`KUBERNETES_PREFIX`], and the size of a value as kube-apiserver 1.34 writes it.
@@ -61,7 +61,7 @@ impl Kubernetes {
             stop_senders.push(stop_sender);
             let mut access = access.for_client(number);
             let latencies = latency_sender.clone();
-            // API servers have certificates.
+            // API servers authenticate with certificates, not with passwords.
             access.logs_in = false;
             let work = move || {
                 let server = ApiServer {
@@ -82,7 +82,7 @@ impl Kubernetes {
         Ok(Self { threads, stop_senders, latencies })
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
@@ -103,12 +103,12 @@ struct Object {
 
 struct ApiServer {
     client: FailoverClient,
-    /// It stays open until a call fails.
+    /// The current connection. It stays open until a call fails.
     connection: Option<EtcdClient>,
     clock: Clock,
     rng: ChaCha8Rng,
     compaction_interval: Nanos,
-    /// The lease that new events share, and until when they do.
+    /// The id of the lease that new events share, and the time at which a new lease replaces it.
     event_lease: (i64, Time),
     latencies: Sender<Nanos>,
     stop_signal: Receiver<()>,
@@ -144,15 +144,16 @@ impl ApiServer {
         }
         heartbeats.iter().chain(&nodes).chain(&pods).try_for_each(|object| {
             let get = RangeRequest { key: object.key.clone(), keys_only: true, ..Default::default() };
-            let found: RangeResponse = self.call(|member| member.call("/etcdserverpb.KV/Range", &get))?;
-            check_revision(object, &found)
+            let response: RangeResponse = self.call(|member| member.call("/etcdserverpb.KV/Range", &get))?;
+            check_revision(object, &response)
         })
     }
 
-    /// Lists all keys five times per compaction, and compacts up to the revision of the previous compaction's time.
+    /// Lists all keys five times per compaction interval. Each compaction goes up to the revision that was current at
+    /// the time of the previous compaction.
     fn list_and_compact(mut self) -> Result<(), String> {
         let mut earlier_revision = None;
-        for turn in 0.. {
+        for iteration in 0.. {
             let due = self.clock.now() + Nanos(self.compaction_interval.0 / 5);
             if !self.sleep_until(due) {
                 break;
@@ -162,7 +163,7 @@ impl ApiServer {
             while let (page, true) = self.call(|member| member.page(&from, revision))? {
                 from = [&page.last().ok_or("a page is empty, but more follow")?.key, &b"\0"[..]].concat().into();
             }
-            if turn % 5 == 0
+            if iteration % 5 == 0
                 && let Some(revision) = earlier_revision.replace(revision)
             {
                 let request = CompactionRequest { revision, physical: false };
@@ -180,7 +181,8 @@ impl ApiServer {
         Object { key: [KUBERNETES_PREFIX, name.as_bytes()].concat().into(), size, revision: 0 }
     }
 
-    /// An event lives for two compactions instead of an hour, so that the amount of data is soon steady.
+    /// Writes an event. It lives for two compaction intervals instead of an hour, so that the amount of data soon
+    /// becomes steady.
     fn put_event(&mut self) -> Result<(), String> {
         if self.event_lease.1 <= self.clock.now() {
             let ttl = self.compaction_interval.times(2) + REQUEST_TIMEOUT;
@@ -216,7 +218,7 @@ impl ApiServer {
             attempts += 1;
             member.call("/etcdserverpb.KV/Txn", &request)
         })?;
-        // Nobody listens once the run has ended.
+        // The error is ignored, because the receiver is gone once the run has finished.
         _ = self.latencies.send(self.clock.now().since(started_at));
         object.revision = match response.responses.first().and_then(|first| first.response.as_ref()) {
             Some(Response::ResponsePut(_)) => response.header.unwrap_or_default().revision,
@@ -261,8 +263,8 @@ impl ApiServer {
     }
 }
 
-fn revision_in(found: &RangeResponse) -> i64 {
-    found.kvs.first().map_or(0, |pair| pair.mod_revision)
+fn revision_in(response: &RangeResponse) -> i64 {
+    response.kvs.first().map_or(0, |pair| pair.mod_revision)
 }
 
 fn check_revision(Object { key, revision, .. }: &Object, found: &RangeResponse) -> Result<(), String> {

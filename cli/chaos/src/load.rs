@@ -78,7 +78,8 @@ struct SharedState {
     done_through_etcd: AtomicU64,
     not_done: AtomicU64,
     unknown: AtomicU64,
-    /// The gaps between answers to operations that need a quorum. Stale reads do not count: one member can answer them.
+    /// The gaps between responses to operations that need a quorum. Stale reads do not count, because a single member
+    /// can serve them.
     gaps: Mutex<Gaps>,
     /// Set if the run was aborted. The clients then skip the final check of the keys.
     is_aborted: AtomicBool,
@@ -95,7 +96,7 @@ pub struct Load {
     stop_senders: Vec<Sender<()>>,
     /// The clients that take locks and leases, and those that watch. `None` after [`Load::finish`].
     extra_clients: Option<(LockAndLeaseClients, Watchers)>,
-    /// Only in a soak.
+    /// The clients that emulate Kubernetes. They run only in a soak.
     pub kubernetes: Option<Kubernetes>,
 }
 
@@ -120,7 +121,7 @@ pub struct Observations {
     pub write_once_keys: usize,
     /// Operations by outcome, excluding the reads of the final check of the keys.
     pub counts: OutcomeCounts,
-    /// The length and the end of the longest period in which no operation that needs a quorum was answered.
+    /// The duration and the end of the longest period in which no operation that needs a quorum got a response.
     pub longest_gap: (Nanos, Time),
     /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
@@ -160,16 +161,16 @@ impl Load {
         self.shared.counts()
     }
 
-    /// How many operations that need a quorum have been answered so far.
-    pub fn answers(&self) -> u64 {
-        self.shared.gaps().answers()
+    /// How many operations that need a quorum have received a response so far.
+    pub fn response_count(&self) -> u64 {
+        self.shared.gaps().response_count()
     }
 
-    /// Whether a client thread has ended early.
-    pub fn has_ended(&self) -> bool {
-        let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_ended());
+    /// Whether a client thread has exited early.
+    pub fn has_exited(&self) -> bool {
+        let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_exited());
         has_extra_client_ended
-            || self.kubernetes.as_ref().is_some_and(Kubernetes::has_ended)
+            || self.kubernetes.as_ref().is_some_and(Kubernetes::has_exited)
             || self.threads.iter().any(JoinHandle::is_finished)
     }
 
@@ -377,8 +378,10 @@ impl Worker {
         let deadline = self.clock.now() + LOOKUP_TIMEOUT;
         while self.clock.now() < deadline {
             let exists = vec![StoreCommand::Exists { key: key.into() }];
-            if let history::Outcome::Done { answers, .. } = self.send_request(exists, ReadMode::Leader, TIMEOUT)? {
-                return Ok(matches!(answers[..], [history::CommandReply::Exists { there: true, .. }]));
+            if let history::Outcome::Done { answers: replies, .. } =
+                self.send_request(exists, ReadMode::Leader, TIMEOUT)?
+            {
+                return Ok(matches!(replies[..], [history::CommandReply::Exists { there: true, .. }]));
             }
         }
         Ok(false)

@@ -26,9 +26,9 @@ const LEASE_CLIENTS: usize = 3;
 const TIMEOUT: Nanos = Nanos::millis(1500);
 /// How long a client waits for the lock before it gives up and tries again.
 const LOCK_TIMEOUT: Nanos = Nanos::secs(5);
-/// Interval between checks that all locks and leases have ended.
+/// Interval between checks that all locks are released and all leases have expired.
 const POLL_INTERVAL: Nanos = Nanos::millis(100);
-/// After the clients have stopped, all their locks and leases must end within this time.
+/// After the clients have stopped, all their locks and leases must be gone within this time.
 const CLEANUP_TIMEOUT: Nanos = Nanos::secs(30);
 
 /// The running clients.
@@ -77,13 +77,13 @@ impl LockAndLeaseClients {
         Ok(Self { threads, stop_senders, access: access.clone() })
     }
 
-    /// Whether at least one client has ended.
-    pub fn has_ended(&self) -> bool {
+    /// Whether at least one client thread has exited.
+    pub fn has_exited(&self) -> bool {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
     /// Stops the clients, and returns their records, or an error if a client has failed. Unless `is_aborted` is set,
-    /// waits until all their locks and leases have ended.
+    /// waits until all their locks are released and all their leases have expired.
     pub fn finish(self, is_aborted: bool) -> Result<LockAndLeaseRecords, String> {
         drop(self.stop_senders);
         let mut merged = LockAndLeaseRecords::default();
@@ -92,13 +92,13 @@ impl LockAndLeaseClients {
             merged.merge(records.map_err(|error| format!("a client with a lock or a lease has failed: {error}"))?);
         }
         if !is_aborted {
-            await_locks_and_leases_ended(&self.access)?;
+            await_locks_and_leases_gone(&self.access)?;
         }
         Ok(merged)
     }
 }
 
-fn await_locks_and_leases_ended(access: &Access) -> Result<(), String> {
+fn await_locks_and_leases_gone(access: &Access) -> Result<(), String> {
     let store = access.store(TIMEOUT).map_err(|error| error.to_string())?;
     let (_stop_sender, stop_signal) = channel::<()>();
     let mut clock = Clock::default();
@@ -137,8 +137,8 @@ impl LockOrLeaseClient {
     /// Waits for a random time between `min` and `max`. Returns false if the client must stop.
     fn sleep_between(&mut self, min: Nanos, max: Nanos) -> bool {
         let now = self.clock.now();
-        let length = Nanos(self.rng.random_range(min.0..=max.0));
-        self.stop_signal.recv_timeout(until(now, now + length)) == Err(RecvTimeoutError::Timeout)
+        let duration = Nanos(self.rng.random_range(min.0..=max.0));
+        self.stop_signal.recv_timeout(until(now, now + duration)) == Err(RecvTimeoutError::Timeout)
     }
 
     fn use_lock(mut self) -> Result<LockAndLeaseRecords, StoreError> {
@@ -195,8 +195,8 @@ impl LockOrLeaseClient {
         self.sleep_between(Nanos::ZERO, Nanos::millis(200));
         let token = fence.token.to_string();
         let put = Operation::put(FENCED_KEY, token.as_bytes());
-        let late = ignore_transient(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
-        self.records.rejected_writes += u64::from(late.is_some_and(|late| !late.succeeded));
+        let late_write = ignore_transient(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
+        self.records.rejected_writes += u64::from(late_write.is_some_and(|reply| !reply.succeeded));
         Ok(())
     }
 

@@ -5,9 +5,9 @@
 //!              |  |  |
 //!              relay              two links between each pair of members, one per direction, each with its own faults
 //! ```
-//! Faults come one at a time. Within a timeout after each fault, clients must get answers again, and every member must
-//! catch up and repair its data. Only then does the next fault begin. So there is never more damage at once than the
-//! cluster promises to survive. A fault counts only if there is evidence that it really took effect.
+//! Faults come one at a time. Within a timeout after each fault, clients must get responses again, and every member
+//! must catch up and repair its data. Only then does the next fault begin. So there are never more failures at once
+//! than the cluster promises to survive. A fault counts only if there is evidence that it really took effect.
 //!
 //! At the end:
 //! - All acknowledged writes must exist, and all members must have the same state.
@@ -15,8 +15,8 @@
 //! - All watches must have received the same changes, each change exactly once.
 //! - Locks and leases must have kept their guarantees.
 //!
-//! With `--deployed`, the cluster is a [`deployment`], and the operator's [`procedures`] are among the faults.
-//! A [`soak`] is such a run of hours, with the load of [`kubernetes`] added.
+//! With `--deployed`, the cluster is a [`deployment`], and the operator's [`procedures`] are among the faults. A
+//! [`soak`] is a deployed run that lasts for hours, with the load of [`kubernetes`] added.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
@@ -95,7 +95,8 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Send the most costly requests of a limited user and a stranger to three members with limited memory
+    /// Send the most costly requests of a limited user and an unauthenticated client to three members with limited
+    /// memory
     ///
     /// Each member runs in a cgroup, which needs root. The exit code is 8 if a member is killed or does not restart, if
     /// there is an election, if another user loses a lease, or if a step takes too long.
@@ -112,7 +113,7 @@ enum Command {
 fn main() -> ExitCode {
     // The members are started from this same binary, so they run the code under test, never an older build.
     let is_called_ios = std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("ios"));
-    if is_called_ios || std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
+    if is_called_ios || std::env::args_os().nth(1).is_some_and(|argument| argument == "serve" || argument == "init") {
         return iosdb::main();
     }
     output::detect_terminals();
@@ -133,11 +134,11 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
         global.output = Some(Format::Json);
     }
     if cfg!(debug_assertions) && command.is_some() {
-        output::notice(iosdb::UNOPTIMISED);
+        output::notice(iosdb::UNOPTIMISED_WARNING);
     }
     match command {
         None => run::run(&global, &chaos.with_possible_faults()?),
-        Some(Command::Costly(bench)) => costly::costly(&global, &bench),
+        Some(Command::Costly(options)) => costly::costly(&global, &options),
         Some(Command::Slow) => slow::run(),
     }
 }

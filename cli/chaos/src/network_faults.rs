@@ -20,11 +20,14 @@ const NARROW_LINK_RATE: u64 = 100_000;
 pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let mut ids: Vec<u8> = cluster.members.ids().collect();
     ids.shuffle(&mut cluster.rng);
-    let (one, other) = ids.split_at(cluster.rng.random_range(1..ids.len()));
-    let cut = one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)])).collect();
-    let one = names(one);
-    let other = names(other);
-    cut_links(cluster, cut, &format!("between {one} and {other}"))
+    let (first_group, second_group) = ids.split_at(cluster.rng.random_range(1..ids.len()));
+    let cut = first_group
+        .iter()
+        .flat_map(|first| second_group.iter().flat_map(|second| [(*first, *second), (*second, *first)]))
+        .collect();
+    let first_group = names(first_group);
+    let second_group = names(second_group);
+    cut_links(cluster, cut, &format!("between {first_group} and {second_group}"))
 }
 
 /// Cuts one direction: all messages from one member, or all messages to it.
@@ -44,16 +47,16 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, description: &str) -
     let before = cluster.relay.stats();
     cut.iter()
         .for_each(|(from, to)| cluster.relay.set(*from, *to, LinkConditions { delivery, ..LinkConditions::default() }));
-    let length = cluster.wait_between(DURATION.0, DURATION.1);
+    let duration = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
-    let length = length?;
+    let duration = duration?;
     let after = cluster.relay.stats();
     let bytes = (after.dropped_bytes - before.dropped_bytes) + (after.held_bytes - before.held_bytes);
     let effect = if drops_bytes { "lost" } else { "held" };
     if bytes == 0 {
         no_effect(format!("nothing was sent {description}"))
     } else {
-        took_effect(format!("{bytes} bytes {effect} {description} in {length}"))
+        took_effect(format!("{bytes} bytes {effect} {description} in {duration}"))
     }
 }
 
@@ -61,14 +64,14 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, description: &str) -
 pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = cluster.relay.stats().held_bytes;
     set_all_links(cluster, |_| LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
-    let length = cluster.wait_between(STALL_DURATION.0, STALL_DURATION.1);
+    let duration = cluster.wait_between(STALL_DURATION.0, STALL_DURATION.1);
     cluster.relay.heal();
-    let length = length?;
+    let duration = duration?;
     let bytes = cluster.relay.stats().held_bytes - before;
     if bytes == 0 {
         no_effect("nothing was sent")
     } else {
-        took_effect(format!("{bytes} bytes held everywhere for {length}"))
+        took_effect(format!("{bytes} bytes held everywhere for {duration}"))
     }
 }
 
@@ -76,14 +79,14 @@ pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 pub fn slow_network(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = cluster.relay.stats().delayed_chunks;
     slow_all_links(cluster);
-    let length = cluster.wait_between(DURATION.0, DURATION.1);
+    let duration = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
-    let length = length?;
+    let duration = duration?;
     let chunks = cluster.relay.stats().delayed_chunks - before;
     if chunks == 0 {
         no_effect("nothing was sent")
     } else {
-        took_effect(format!("{chunks} chunks delayed in {length}"))
+        took_effect(format!("{chunks} chunks delayed in {duration}"))
     }
 }
 
@@ -111,9 +114,9 @@ pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = cluster.relay.reset_count();
     let ids = cluster.members.ids();
     for _ in 0..cluster.rng.random_range(3..12) {
-        let a = cluster.rng.random_range(ids.clone());
-        let b = (a + cluster.rng.random_range(1..ids.end)) % ids.end;
-        cluster.relay.reset(a, b);
+        let first = cluster.rng.random_range(ids.clone());
+        let second = (first + cluster.rng.random_range(1..ids.end)) % ids.end;
+        cluster.relay.reset(first, second);
         cluster.wait_between(Nanos::millis(20), Nanos::millis(300))?;
     }
     match cluster.relay.reset_count() - before {

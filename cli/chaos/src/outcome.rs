@@ -42,11 +42,11 @@ pub fn system_error(action: &str, error: impl std::fmt::Display) -> RunError {
     RunError::Failed(CommandError::system(action, error))
 }
 
-pub fn violation(why: impl ToString) -> RunError {
-    RunError::Violation(why.to_string())
+pub fn violation(reason: impl ToString) -> RunError {
+    RunError::Violation(reason.to_string())
 }
 
-/// Reports a violation unless a promise holds.
-pub fn ensure(holds: bool, otherwise: impl ToString) -> Result<(), RunError> {
-    if holds { Ok(()) } else { Err(violation(otherwise)) }
+/// Returns a violation with `message` unless `condition` is true.
+pub fn ensure(condition: bool, message: impl ToString) -> Result<(), RunError> {
+    if condition { Ok(()) } else { Err(violation(message)) }
 }

@@ -44,7 +44,7 @@ pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> 
 pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let disks = match SlowDisks::prepare(cluster.members.root(), cluster.members.ids()) {
         Ok(disks) => disks,
-        Err(why) => return skipped(why),
+        Err(reason) => return skipped(reason),
     };
     for id in cluster.members.ids() {
         cluster.stop(id)?;
@@ -83,7 +83,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     client.close(deadline).map_err(|error| system_error("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     let summary = format!("{done} of {count} values of {} kB written in {elapsed}", value.len() / 1000);
-    // A cluster may refuse a write, but it must answer.
+    // An overloaded cluster may reject a write, but it must respond.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unknown { .. })) {
         return Err(RunError::Violation(format!("writes of a burst got no answer: {summary}")));
     }

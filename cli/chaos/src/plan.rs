@@ -78,9 +78,9 @@ faults! {
     /// A copy of a running member starts on another host.
     ClonedMachine "clone",
     /// The last writes to the log of a stopped member become zeros.
-    ZeroedEnd "zeroed-end",
+    ZeroedLogTail "zeroed-end",
     /// A bit flips in a file of a running member.
-    Rot "rot",
+    BitRot "rot",
     /// The leader's time of day is wrong for a while.
     WrongDate "wrong-date",
     /// The process that writes the archive is killed and restarted.
@@ -89,7 +89,7 @@ faults! {
     RollingRestart "rolling",
     /// The leadership moves to another member.
     Transfer "transfer",
-    /// A member restarts on an empty disk, and the operator gives it the vote.
+    /// A member restarts with an empty data directory, and the operator makes it a voter again.
     ReplaceDisk "replace-disk",
     /// Members are added and removed.
     ChangeMembers "members",
@@ -103,7 +103,7 @@ faults! {
     RestoreBackup "restore",
     /// A new cluster from a past state in the archive replaces the cluster.
     RestoreArchive "restore-at",
-    /// `ios doctor` has to find a dead member, and checks the security.
+    /// `ios doctor` must pass its security checks, and must find a dead member.
     Doctor "doctor",
 }
 
@@ -114,13 +114,15 @@ impl Fault {
         self >= ClonedMachine
     }
 
-    /// Whether the fault can spare one member, and works with the file sizes of the default settings.
+    /// Whether a soak may use the fault. It must be able to spare one member, which a soak never restarts, and must
+    /// work with the file sizes of the default settings.
     pub fn suits_a_soak(self) -> bool {
         matches!(self, Kill | Pause | Stop | Partition | OneWay | NetworkStall | SlowNetwork | ConnectionReset)
             || matches!(self, KillArchiver | Transfer | ReplaceDisk | RenewCertificates | ChangePassword | Doctor)
     }
 
-    /// Whether the fault leaves the network alone, and needs no transfer of the whole state.
+    /// Whether the fault can be combined with a slow network: it does not change the network itself, and needs no
+    /// transfer of the whole state.
     pub fn suits_a_slow_network(self) -> bool {
         matches!(self, Kill | KillAll | Pause | Stop)
             || matches!(self, ClonedMachine | WrongDate | RollingRestart | ChangeAuthorities | ChangePassword | Doctor)
@@ -185,7 +187,7 @@ mod tests {
     use super::*;
     use rand_chacha::rand_core::SeedableRng;
 
-    fn draw(seed: u64, count: usize) -> Vec<Fault> {
+    fn generate_faults(seed: u64, count: usize) -> Vec<Fault> {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut plan = Plan::new(&Faults(Fault::ALL.to_vec()), None);
         (0..count).map(|_| plan.next(&mut rng).unwrap()).collect()
@@ -193,31 +195,31 @@ mod tests {
 
     #[test]
     fn a_cycle_has_every_fault_once_in_seeded_order() {
-        let drawn = draw(3, 2 * Fault::ALL.len());
-        for cycle in drawn.chunks(Fault::ALL.len()) {
+        let faults = generate_faults(3, 2 * Fault::ALL.len());
+        for cycle in faults.chunks(Fault::ALL.len()) {
             let mut cycle = cycle.to_vec();
             cycle.sort();
             assert_eq!(cycle, Fault::ALL);
         }
-        assert_eq!(drawn, draw(3, 2 * Fault::ALL.len()));
-        assert_ne!(drawn, draw(4, 2 * Fault::ALL.len()));
+        assert_eq!(faults, generate_faults(3, 2 * Fault::ALL.len()));
+        assert_ne!(faults, generate_faults(4, 2 * Fault::ALL.len()));
     }
 
     #[test]
     fn a_plan_ends_after_its_cycles() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut plan = Plan::new(&parse_faults("kill,slow,kill").unwrap(), Some(2));
-        let mut drawn = Vec::from_iter(std::iter::from_fn(|| plan.next(&mut rng)));
-        drawn.sort();
-        assert_eq!(drawn, [Kill, Kill, SlowNetwork, SlowNetwork]);
+        let mut faults = Vec::from_iter(std::iter::from_fn(|| plan.next(&mut rng)));
+        faults.sort();
+        assert_eq!(faults, [Kill, Kill, SlowNetwork, SlowNetwork]);
     }
 
     #[test]
     fn a_misspelt_fault_is_reported_with_a_suggestion() {
-        let why = parse_faults("kill,partitoin").unwrap_err();
+        let error = parse_faults("kill,partitoin").unwrap_err();
         assert!(
-            why.contains("\"partitoin\"") && why.contains("mean partition?") && why.contains("clock-jump"),
-            "{why}"
+            error.contains("\"partitoin\"") && error.contains("mean partition?") && error.contains("clock-jump"),
+            "{error}"
         );
         assert_eq!(parse_faults("all"), Ok(Faults(Fault::ALL.to_vec())));
     }

@@ -1,4 +1,4 @@
-//! The operator's procedures from `docs/operations/`, with the commands of `ios`, while the clients work.
+//! Runs the operator's procedures from `docs/operations/` with the commands of `ios`, while the clients keep working.
 
 use crate::{
     access::log_in,
@@ -12,7 +12,8 @@ use iosdb_core::Nanos;
 use rand::Rng;
 use serde_json::Value;
 
-/// Findings about the machine of the run, or about the last minutes. They are right even after a recovery.
+/// Diagnostics about the machine of the run, or about the last few minutes. They are ignored, because they are
+/// legitimate even after a recovery.
 const LASTING_DIAGNOSTICS: [&str; 6] =
     ["disk-slow", "disk-nearly-full", "memory-nearly-full", "file-limit-low", "many-elections", "overloaded"];
 /// How long members may take to read changed certificates.
@@ -31,14 +32,15 @@ pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let from = cluster.retry(|cluster| cluster.members.leader().ok_or_else(|| violation("there is no leader")))?;
     let count = cluster.members.ids().end;
     let to = (from + cluster.rng.random_range(1..count)) % count;
-    let terms = |cluster: &TestCluster| cluster.members.get(to).log().matches("taking requests").count();
-    let before = terms(cluster);
+    let count_terms = |cluster: &TestCluster| cluster.members.get(to).log().matches("taking requests").count();
+    let before = count_terms(cluster);
     cluster.ios(&format!("transfer --to {to}"))?;
-    cluster.require(RESPONSE_TIMEOUT, &format!("n{to} leads"), |cluster| terms(cluster) > before)?;
+    cluster.require(RESPONSE_TIMEOUT, &format!("n{to} leads"), |cluster| count_terms(cluster) > before)?;
     took_effect(format!("n{to} took over from n{from}"))
 }
 
-/// Adds a member on the spare host, removes an old one, and then reverses both. The new one leads at its removal.
+/// Adds a member on the spare host, removes an old member, and then reverses both changes. The new member is the leader
+/// when it is removed.
 pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let old = cluster.pick_member();
     let new = cluster.members.ids().end;
@@ -61,7 +63,7 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     cluster.ios(&format!("member reserve {old} --peer {host}:{PEER_PORT}"))?;
     cluster.members.get_mut(old).start(&join, &[])?;
     add_member(cluster, old)?;
-    // It may have taken over from the old member.
+    // `leader` only knows the original members. If it finds none, the new member may already have taken over.
     if cluster.members.leader().is_some() {
         cluster.ios(&format!("transfer --to {new}"))?;
     }
@@ -90,7 +92,8 @@ pub fn renew_certificates(cluster: &mut TestCluster) -> Result<FaultOutcome, Run
     took_effect("every member uses new certificates at both ports, without a restart")
 }
 
-/// Trusts both authorities, uses the new ones, and then trusts only them.
+/// Replaces the certificate authorities in three steps: trust both the old and the new ones, switch to certificates of
+/// the new ones, and then trust only those.
 pub fn change_authorities(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let [tls, new, old] = ["tls", "new", "old"].map(|name| cluster.members.root().join(name));
     let install = |name: &str| copy_directory(&new.join(name), &tls.join(name));
@@ -114,7 +117,8 @@ pub fn change_authorities(cluster: &mut TestCluster) -> Result<FaultOutcome, Run
     took_effect("every member uses certificates of the new CAs, and one of the old CA is refused")
 }
 
-/// Waits until every member has read the certificates that `change` writes. Then breaks a link, so that they are used.
+/// Calls `change`, and waits until every member has read the certificates that it has written. Then resets a connection
+/// between members, so that a handshake uses the new certificates.
 fn reload_certificates(
     cluster: &mut TestCluster,
     change: impl FnOnce(&mut TestCluster) -> Result<(), RunError>,

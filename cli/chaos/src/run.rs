@@ -32,12 +32,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How long a slow network accompanies another fault. A member behind a link that is narrower than the load falls
-/// behind for that long, and some procedures wait for an answer from every member.
+/// The longest time for which a slow network accompanies another fault. It is limited because a member falls behind
+/// while its link has less bandwidth than the load needs, and some procedures wait for a response from every member.
 const SLOW_NETWORK_MAX: Nanos = Nanos::secs(15);
 
-/// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. With
-/// `disk`, a member that moves to a small disk does not lower the quota.
+/// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. The setting
+/// `disk` is fixed, so that the quota does not shrink when a member moves to a small disk.
 const SETTINGS: &str = "\
 [node]
 disk = \"1GiB\"
@@ -58,8 +58,8 @@ pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> 
         Ok(cluster) => cluster,
         Err(RunError::Failed(error)) => return Err(error),
         Err(RunError::Stopped) => return Ok(Exit::Error),
-        Err(RunError::Violation(why)) => {
-            return Err(CommandError::new(Exit::Error, format!("{why}; see {}", root.display())));
+        Err(RunError::Violation(reason)) => {
+            return Err(CommandError::new(Exit::Error, format!("{reason}; see {}", root.display())));
         }
     };
     let began_at = cluster.now();
@@ -130,8 +130,8 @@ fn inject_faults(
         let recovered_at = cluster.now();
         let outcome_text = match &outcome {
             FaultOutcome::TookEffect(proof) => proof.clone(),
-            FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
-            FaultOutcome::Skipped(why) => format!("skipped: {why}"),
+            FaultOutcome::NoEffect(reason) => format!("without effect: {reason}"),
+            FaultOutcome::Skipped(reason) => format!("skipped: {reason}"),
         };
         notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
         injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
@@ -171,8 +171,8 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::NarrowLink => overload_faults::narrow_link(cluster),
         Fault::SlowDisk => overload_faults::slow_disk(cluster),
         Fault::ClonedMachine => data_faults::cloned_machine(cluster),
-        Fault::ZeroedEnd => data_faults::zeroed_end(cluster),
-        Fault::Rot => data_faults::rot(cluster),
+        Fault::ZeroedLogTail => data_faults::zero_log_tail(cluster),
+        Fault::BitRot => data_faults::bit_rot(cluster),
         Fault::WrongDate => clock_faults::wrong_date(cluster),
         Fault::KillArchiver => backups::kill_archiver(cluster),
         Fault::RollingRestart => procedures::rolling_restart(cluster),
@@ -203,24 +203,28 @@ fn evaluate(
     if cluster.load.is_running() {
         cluster.finish_load(injection_result.is_err())?;
     }
-    let checked: Result<Vec<_>, _> = cluster.observed.iter().map(check_client_history).collect();
+    let checked: Result<Vec<_>, _> = cluster.finished_loads.iter().map(check_client_history).collect();
     let (linearizability, mut verdict) = match checked {
         Ok(sentences) => (sentences.join("\nafter a restore: "), RunVerdict::Ok),
-        Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
+        Err(reason) => ("see the verdict".to_owned(), RunVerdict::Violation(reason)),
     };
-    // A client that sees a violation ends early, which is then all that `injection_result` says.
-    let injection_result =
-        cluster.observed.iter().try_for_each(|load| load.kubernetes.clone().map_err(violation)).and(injection_result);
+    // A Kubernetes client that sees a violation exits early, and `injection_result` only reports that exit. So the
+    // client's own error takes precedence.
+    let injection_result = cluster
+        .finished_loads
+        .iter()
+        .try_for_each(|load| load.kubernetes.clone().map_err(violation))
+        .and(injection_result);
     if verdict == RunVerdict::Ok {
         verdict = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &injections)) {
             Ok(()) => RunVerdict::Ok,
-            Err(RunError::Violation(why)) => RunVerdict::Violation(why),
+            Err(RunError::Violation(reason)) => RunVerdict::Violation(reason),
             Err(RunError::Stopped) => RunVerdict::Stopped,
             Err(RunError::Failed(error)) => return Err(error),
         };
     }
     let root = cluster.members.root().to_owned();
-    let loads = || cluster.observed.iter();
+    let loads = || cluster.finished_loads.iter();
     let mut locks_and_leases = LockAndLeaseRecords::default();
     loads().flat_map(|load| load.locks_and_leases.clone()).for_each(|records| locks_and_leases.merge(records));
     let mut report = Report {
@@ -259,20 +263,20 @@ fn evaluate(
 
 /// Checks the history of the clients. The check is skipped if the watches have reported a violation: the changes that
 /// the watches saw are needed to remove the effects of the lock and lease clients from the history.
-fn check_client_history(observed: &Observations) -> Result<String, String> {
-    if let Err(why) = &observed.watched {
-        return Ok(format!("not checked: {why}"));
+fn check_client_history(observations: &Observations) -> Result<String, String> {
+    if let Err(reason) = &observations.watched {
+        return Ok(format!("not checked: {reason}"));
     }
-    notice(format_args!("checking {} operations", observed.history.operations().len()));
-    check_history(&observed.history)
+    notice(format_args!("checking {} operations", observations.history.operations().len()));
+    check_history(&observations.history)
 }
 
 /// Checks the loads and the archive, that all members reach the same state, and that they stop gracefully.
 fn check_all_and_stop(cluster: &mut TestCluster, injections: &[FaultRecord]) -> Result<(), RunError> {
-    cluster.observed.iter().try_for_each(|observed| check_load(observed, injections))?;
+    cluster.finished_loads.iter().try_for_each(|observations| check_load(observations, injections))?;
     if cluster.deployment.is_some() {
         backups::check_archive(cluster)?;
-        cluster.deployment().end_archiver(Signal::TERM)?;
+        cluster.deployment().stop_archiver(Signal::TERM)?;
     }
     cluster.await_agreement()?;
     cluster.members.ids().try_for_each(|id| cluster.stop(id))?;
@@ -280,14 +284,17 @@ fn check_all_and_stop(cluster: &mut TestCluster, injections: &[FaultRecord]) -> 
 }
 
 /// Checks that no acknowledged write is lost, and that watches, locks and leases have kept their guarantees.
-fn check_load(observed: &Observations, injections: &[FaultRecord]) -> Result<(), RunError> {
-    if !observed.lost_keys.is_empty() {
-        return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost_keys.join(", "))));
+fn check_load(observations: &Observations, injections: &[FaultRecord]) -> Result<(), RunError> {
+    if !observations.lost_keys.is_empty() {
+        return Err(RunError::Violation(format!(
+            "acknowledged writes are lost: {}",
+            observations.lost_keys.join(", ")
+        )));
     }
-    let watched = observed.watched.as_ref();
-    let locks_and_leases = observed.locks_and_leases.as_ref();
-    let watched = watched.map_err(|why| RunError::Violation(why.clone()))?;
-    let locks_and_leases = locks_and_leases.map_err(|why| RunError::Violation(why.clone()))?;
+    let watched = observations.watched.as_ref();
+    let locks_and_leases = observations.locks_and_leases.as_ref();
+    let watched = watched.map_err(|reason| RunError::Violation(reason.clone()))?;
+    let locks_and_leases = locks_and_leases.map_err(|reason| RunError::Violation(reason.clone()))?;
     let fault_windows = injections.iter().map(|injection| FaultWindow {
         from: injection.began_at,
         until: injection.recovered_at,

@@ -1,4 +1,5 @@
-//! `ios-chaos slow`: clusters with default settings work although all their links, or all their disks, are slow.
+//! `ios-chaos slow`: checks that clusters with default settings work although all their links, or all their disks, are
+//! slow.
 
 use crate::{access::Access, members, slow_disk::SlowDisks};
 use iosdb::{
@@ -13,16 +14,18 @@ use iosdb_net::clock::Clock;
 use rustix::process::Signal;
 use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 
-/// The limit for each step while the cluster is slow. A first start needs the most syncs.
+/// The time limit for each step while the cluster is slow. It is sized for the first start, which needs the most syncs.
 const SLOW_STEP_MAX: Nanos = Nanos::secs(240);
 const FAST_FAILOVER_MAX: Nanos = Nanos::secs(4);
 
-/// The clusters mostly wait, so they run side by side.
+/// Checks all cases in parallel, because the clusters mostly wait.
 pub fn run() -> Result<Exit, CommandError> {
+    // Each case is the number of members, the round-trip time in seconds, and the duration of a sync in seconds.
     let cases = [(3, 2, 0), (5, 2, 0), (3, 0, 5), (5, 0, 5)];
     std::thread::scope(|scope| {
-        let runs =
-            cases.map(|(nodes, trip, sync)| scope.spawn(move || check(nodes, Nanos::secs(trip), Nanos::secs(sync))));
+        let runs = cases.map(|(nodes, round_trip, sync)| {
+            scope.spawn(move || check(nodes, Nanos::secs(round_trip), Nanos::secs(sync)))
+        });
         runs.into_iter().try_for_each(|run| run.join().expect("a check does not panic"))
     })?;
     Ok(Exit::Ok)
@@ -30,27 +33,27 @@ pub fn run() -> Result<Exit, CommandError> {
 
 fn check(nodes: u8, round_trip: Nanos, sync: Nanos) -> Result<(), CommandError> {
     let name = |step| format!("{nodes} members, round trips of {round_trip}, syncs of {sync}: {step}");
-    // A quicker step shows that the delay has no effect.
-    let slow = round_trip + sync..=SLOW_STEP_MAX;
+    // A step also has a minimum duration, because a faster step would show that the delay has no effect.
+    let allowed = round_trip + sync..=SLOW_STEP_MAX;
     let directory = TempDir::create(&std::env::temp_dir())?;
     let (mut members, relay) = members::prepare(directory.path(), nodes, "", 0)?;
     let disks =
-        SlowDisks::prepare(directory.path(), members.ids()).map_err(|why| CommandError::new(Exit::Error, why))?;
+        SlowDisks::prepare(directory.path(), members.ids()).map_err(|reason| CommandError::new(Exit::Error, reason))?;
     relay.delay(Nanos(round_trip.0 / 2));
     disks.delay_syncs(sync)?;
     members.ids().try_for_each(|id| members.get_mut(id).start(&[], &disks.environment(id)))?;
-    let leader = timed(&name("start"), &slow, || members.await_leader(SLOW_STEP_MAX))?;
+    let leader = timed(&name("start"), &allowed, || members.await_leader(SLOW_STEP_MAX))?;
     for id in [leader, (leader + 1) % nodes] {
         let access = access_to(&members, id);
         let store = access.store(SLOW_STEP_MAX)?;
-        timed(&name("write"), &slow, || store.put("key", ""))?;
-        timed(&name("write of etcd"), &slow, || -> Result<PutResponse, _> {
+        timed(&name("write"), &allowed, || store.put("key", ""))?;
+        timed(&name("write of etcd"), &allowed, || -> Result<PutResponse, _> {
             let mut connection = access.etcd()?;
             connection.set_timeout(SLOW_STEP_MAX);
             connection.call("/etcdserverpb.KV/Put", &PutRequest { key: "key".into(), ..Default::default() })
         })?;
     }
-    fail_over(&name("failover"), &slow, &mut members)?;
+    fail_over(&name("failover"), &allowed, &mut members)?;
     relay.heal();
     disks.delay_syncs(Nanos::ZERO)?;
     #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
@@ -71,6 +74,7 @@ fn access_to(members: &LocalCluster, id: u8) -> Access {
     Access::new(vec![members.get(id).client.to_string()], None)
 }
 
+/// Runs `step` and prints its duration. Fails if the step fails, or if its duration is outside `allowed`.
 fn timed<T, E: Display>(
     name: &str,
     allowed: &RangeInclusive<Nanos>,
@@ -81,10 +85,10 @@ fn timed<T, E: Display>(
     let result = step();
     let took = clock.now().since(started);
     line(format!("{name}: {:.1?}", Duration::from(took)))?;
-    let why = match result {
+    let reason = match result {
         Ok(value) if allowed.contains(&took) => return Ok(value),
         Ok(_) => format!("it must take from {} to {}", allowed.start(), allowed.end()),
         Err(error) => error.to_string(),
     };
-    Err(CommandError::new(Exit::Unhealthy, format!("{name}: {why}")))
+    Err(CommandError::new(Exit::Unhealthy, format!("{name}: {reason}")))
 }

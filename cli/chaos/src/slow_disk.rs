@@ -65,10 +65,12 @@ impl SlowDisks {
 
     /// Sets the throughput of each disk; `None` for no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
+        // The limit is the first number in the control file.
         self.set(0, bytes_per_second.unwrap_or(0))
     }
 
     pub fn delay_syncs(&self, delay: Nanos) -> Result<(), CommandError> {
+        // The delay is the third number in the control file.
         self.set(16, delay.0)
     }
 

@@ -1,4 +1,5 @@
-//! A soak: hours of load with few faults, to find what grows with time. Member [`SURVIVOR`] is never restarted.
+//! A soak: hours of load with few faults, to find resources that grow over time. Member [`SURVIVOR`] is never
+//! restarted.
 //!
 //! The amount of data is nearly steady after the first quarter of the run. So a member must not use much more of a
 //! resource in the last quarter than in the second.
@@ -15,28 +16,30 @@ use serde_json::{Map, Value, json};
 use std::{error::Error, fs, path::Path, sync::mpsc::Receiver};
 
 pub const SURVIVOR: u8 = 0;
-/// A soak has one fault in this fraction of its length.
+/// The number of faults in a soak. They are spread evenly over its duration.
 pub const FAULTS_PER_RUN: u64 = 120;
 const SAMPLES_PER_RUN: u64 = 720;
-/// In a shorter run, the log has not yet reached its steady size, so growth is not judged.
-const JUDGED_LENGTH_MIN: Nanos = Nanos::secs(3600);
+/// Growth is not checked in a shorter run, because the log has not yet reached its steady size.
+const GROWTH_CHECK_DURATION_MIN: Nanos = Nanos::secs(3600);
+/// The highest allowed ratio between a resource's median in the last quarter and in the second quarter.
 const GROWTH_MAX: f64 = 1.25;
 
 const RESOURCES: [&str; 4] = ["memory (RSS), MiB", "file descriptors", "threads", "data directory, MiB"];
-/// Further growth that is allowed, because a leader has the connections of more clients than a follower.
+/// Absolute growth that is allowed in addition, for each of [`RESOURCES`]. A leader has more client connections, and
+/// thus more file descriptors, than a follower.
 const ALLOWANCES: [f64; RESOURCES.len()] = [0.0, 20.0, 0.0, 0.0];
 const MIB: f64 = (1 << 20) as f64;
 /// Colours that people with colour blindness can tell apart (Okabe and Ito).
 const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(0, 158, 115)];
 
-/// A named line of points. Each is a minute of the run and a value.
+/// A named line in the plot. Each point is a minute of the run and a value.
 type Series = (String, Vec<(f64, f64)>);
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Summary {
     /// What was measured, with its median in each quarter of the run.
     medians: Vec<(String, [f64; 4])>,
-    is_growth_judged: bool,
+    is_growth_checked: bool,
 }
 
 impl Summary {
@@ -44,13 +47,13 @@ impl Summary {
         let rows = self.medians.iter().map(|(name, medians)| {
             Vec::from_iter([name.clone()].into_iter().chain(medians.map(|median| format!("{median:.1}"))))
         });
-        let note = if self.is_growth_judged { "" } else { "growth is not judged in less than an hour\n" };
-        columns(&["MEDIAN IN QUARTER", "1", "2", "3", "4"], &Vec::from_iter(rows)) + note
+        let remark = if self.is_growth_checked { "" } else { "growth is not judged in less than an hour\n" };
+        columns(&["MEDIAN IN QUARTER", "1", "2", "3", "4"], &Vec::from_iter(rows)) + remark
     }
 
     pub fn to_json(&self) -> Value {
         let medians = Map::from_iter(self.medians.iter().map(|(name, medians)| (name.clone(), json!(medians))));
-        json!({"medians": medians, "growth_judged": self.is_growth_judged})
+        json!({"medians": medians, "growth_judged": self.is_growth_checked})
     }
 }
 
@@ -87,7 +90,8 @@ impl Recorder {
         let mut latencies = Vec::from_iter(latencies.try_iter());
         latencies.sort();
         for ((_, points), percent) in self.latency.iter_mut().zip([50, 99]) {
-            points.extend(latencies.get(latencies.len() * percent / 100).map(|span| (minute, span.0 as f64 / 1e6)));
+            points
+                .extend(latencies.get(latencies.len() * percent / 100).map(|latency| (minute, latency.0 as f64 / 1e6)));
         }
     }
 
@@ -95,13 +99,14 @@ impl Recorder {
     pub fn report(&self, root: &Path) -> Result<Summary, CommandError> {
         let written = self.plot().and_then(|svg| Ok(fs::write(root.join("soak.svg"), svg)?));
         written.map_err(|error| CommandError::system("write soak.svg", error))?;
-        Ok(Summary { medians: self.quarters().collect(), is_growth_judged: self.length >= JUDGED_LENGTH_MIN })
+        Ok(Summary { medians: self.quarters().collect(), is_growth_checked: self.length >= GROWTH_CHECK_DURATION_MIN })
     }
 
-    /// Latency is not judged, because it depends on what else the machine does.
+    /// Fails if the survivor's use of a resource has grown too much. Latency is not checked, because it depends on what
+    /// else the machine does.
     pub fn check_growth(&self) -> Result<(), RunError> {
         self.quarters().zip(ALLOWANCES).try_for_each(|((name, [_, second, _, last]), allowance)| {
-            let is_steady = self.length < JUDGED_LENGTH_MIN || last <= second * GROWTH_MAX + allowance;
+            let is_steady = self.length < GROWTH_CHECK_DURATION_MIN || last <= second * GROWTH_MAX + allowance;
             ensure(is_steady, format!("{name} has grown from {second:.0} in the second quarter to {last:.0}"))
         })
     }
@@ -128,7 +133,8 @@ impl Recorder {
         let charts = RESOURCES.into_iter().zip(self.resources.iter().map(Vec::as_slice));
         let charts = charts.chain([("write latency, ms", &self.latency[..])]);
         for (area, (title, lines)) in page.split_evenly((RESOURCES.len() + 1, 1)).iter().zip(charts) {
-            // The spike of an election would flatten everything else.
+            // Clip the y axis at twice the 90th percentile, because the spike of an election would flatten everything
+            // else.
             let mut values = Vec::from_iter(lines.iter().flat_map(|(_, points)| points).map(|(_, value)| *value));
             values.sort_by(f64::total_cmp);
             let top = values.get(values.len() * 9 / 10).map_or(1.0, |value| value * 2.0);

@@ -9,7 +9,7 @@ pub fn longest_step_us(member: &MemberProcess) -> Option<u64> {
     let log = fs::read_to_string(&member.log_file).ok()?;
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let (time, line) =
-        lines.filter_map(|it| Some((it["fields"]["processor_us"].as_u64()?, it))).max_by_key(|it| it.0)?;
+        lines.filter_map(|line| Some((line["fields"]["processor_us"].as_u64()?, line))).max_by_key(|entry| entry.0)?;
     tracing::info!(member = member.id, processor_us = time, at = line["timestamp"].as_str(), "longest step");
     Some(time)
 }

@@ -27,12 +27,12 @@ use std::{
 
 /// Shortest time between two checks of a condition.
 const POLL_INTERVAL: Nanos = Nanos::millis(50);
-/// How soon clients must get answers again once a fault has ended and all members are running. The same timeout limits
-/// the wait for a member to exit.
+/// How soon clients must get responses again once a fault has ended and all members are running. The same timeout
+/// limits the wait for a member to exit.
 pub const RESPONSE_TIMEOUT: Nanos = Nanos::secs(20);
 /// How soon every member must catch up and repair its lost records.
 pub const RECOVERY_TIMEOUT: Nanos = Nanos::secs(60);
-/// After a fault, the cluster counts as available again once clients have received this many answers.
+/// After a fault, the cluster counts as available again once clients have received this many responses.
 const RESPONSES_MIN: u64 = 20;
 
 /// The state that all fault injectors share.
@@ -44,13 +44,14 @@ pub struct TestCluster {
     pub deployment: Option<Deployment>,
     pub access: Access,
     pub load: Load,
-    /// The results of the loads that have finished. Each restore ends one, because clients must then be restarted.
-    pub observed: Vec<Observations>,
-    /// The moments at which a monotonic clock has jumped.
+    /// The results of the loads that have finished. Each restore finishes one load, because clients must then be
+    /// restarted.
+    pub finished_loads: Vec<Observations>,
+    /// The times at which a member's monotonic clock has jumped.
     pub clock_jumps: Vec<Time>,
-    /// When a wait heals the network, even if the fault that it accompanies goes on.
+    /// The time from which [`Self::wait`] heals a slow network, even if the fault that it accompanies continues.
     pub heal_at: Time,
-    /// Only in a soak.
+    /// Records the members' use of resources. It exists only in a soak.
     pub recorder: Option<Recorder>,
     options: ChaosOptions,
     /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
@@ -59,12 +60,12 @@ pub struct TestCluster {
     should_stop: Arc<AtomicBool>,
     /// A channel that never gets a message. Receiving from it with a timeout is a way to sleep.
     sleeper: (Sender<()>, Receiver<()>),
-    /// The longest time from the end of a fault until clients got answers again.
+    /// The longest time from the end of a fault until clients got responses again.
     pub longest_recovery: Nanos,
 }
 
 impl TestCluster {
-    /// From now on, a signal ends every wait with [`RunError::Stopped`].
+    /// Also installs signal handlers. From then on, a signal to stop makes every wait fail with [`RunError::Stopped`].
     pub fn new(
         options: &ChaosOptions,
         members: LocalCluster,
@@ -72,14 +73,14 @@ impl TestCluster {
         deployment: Option<Deployment>,
         seed: u64,
     ) -> Result<Self, CommandError> {
-        let access = Access::new(members.endpoints(), deployment.as_ref().map(|it| it.secrets.clone()));
+        let access = Access::new(members.endpoints(), deployment.as_ref().map(|deployment| deployment.secrets.clone()));
         Ok(Self {
             load: Load::default(),
             members,
             relay,
             deployment,
             access,
-            observed: Vec::new(),
+            finished_loads: Vec::new(),
             clock_jumps: Vec::new(),
             heal_at: Time::NEVER,
             recorder: options.soak.then(|| Recorder::new(Clock::default().now(), options.length, options.nodes)),
@@ -102,7 +103,7 @@ impl TestCluster {
     }
 
     pub fn finish_load(&mut self, is_aborted: bool) -> Result<(), CommandError> {
-        self.load.finish(is_aborted).map(|observed| self.observed.push(observed))
+        self.load.finish(is_aborted).map(|observations| self.finished_loads.push(observations))
     }
 
     /// Starts new clients. The store must be empty at every member, and have the revision `start`.
@@ -226,7 +227,7 @@ impl TestCluster {
         }
     }
 
-    /// Waits until a member exits, and returns its exit code; `None` if a signal ended it.
+    /// Waits until a member exits, and returns its exit code; `None` if a signal killed it.
     pub fn await_exit(&mut self, id: u8) -> Result<Option<i32>, RunError> {
         let mut status = None;
         self.require(RESPONSE_TIMEOUT, &format!("n{id} exits"), |cluster| {
@@ -245,11 +246,13 @@ impl TestCluster {
     }
 
     pub fn await_responses(&mut self) -> Result<(), RunError> {
-        let target = self.load.answers() + RESPONSES_MIN;
-        self.require(RESPONSE_TIMEOUT, "clients are answered by a quorum", |cluster| cluster.load.answers() >= target)
+        let target = self.load.response_count() + RESPONSES_MIN;
+        self.require(RESPONSE_TIMEOUT, "clients are answered by a quorum", |cluster| {
+            cluster.load.response_count() >= target
+        })
     }
 
-    /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
+    /// Waits until clients get responses and every member has caught up and repaired its data. The next fault may begin
     /// only then.
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
         let started_at = self.now();
@@ -263,7 +266,7 @@ impl TestCluster {
             self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, target_index))?;
         }
         self.members.check().map_err(violation)?;
-        if self.load.has_ended() { Err(system_error("continue", "a client thread has ended early")) } else { Ok(()) }
+        if self.load.has_exited() { Err(system_error("continue", "a client thread has ended early")) } else { Ok(()) }
     }
 
     /// The highest commit index that a member reports.
@@ -301,10 +304,10 @@ pub fn took_effect(proof: impl Into<String>) -> Result<FaultOutcome, RunError> {
     Ok(FaultOutcome::TookEffect(proof.into()))
 }
 
-pub fn no_effect(why: impl Into<String>) -> Result<FaultOutcome, RunError> {
-    Ok(FaultOutcome::NoEffect(why.into()))
+pub fn no_effect(reason: impl Into<String>) -> Result<FaultOutcome, RunError> {
+    Ok(FaultOutcome::NoEffect(reason.into()))
 }
 
-pub fn skipped(why: impl Into<String>) -> Result<FaultOutcome, RunError> {
-    Ok(FaultOutcome::Skipped(why.into()))
+pub fn skipped(reason: impl Into<String>) -> Result<FaultOutcome, RunError> {
+    Ok(FaultOutcome::Skipped(reason.into()))
 }

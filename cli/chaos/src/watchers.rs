@@ -1,4 +1,5 @@
-//! One native client per member, and one of etcd's protocol, watch all keys while faults are injected.
+//! Clients that watch all keys while faults are injected: one native client per member, and one client of etcd's
+//! protocol.
 //!
 //! At the end these clients must have seen the same changes in the same order. Every acknowledged write must occur
 //! exactly once among those changes.
@@ -19,7 +20,7 @@ use std::{
 const END_KEY: &[u8] = b"end";
 const KEPT_VALUE_BYTES_MAX: usize = 64;
 const TIMEOUT: Nanos = Nanos::secs(60);
-/// A shorter timeout for a run that was aborted, because the cluster may then no longer answer.
+/// A shorter timeout for a run that was aborted, because the cluster may then no longer respond.
 const ABORTED_RUN_TIMEOUT: Nanos = Nanos::secs(10);
 
 /// Changes with the times of their arrival.
@@ -32,7 +33,7 @@ pub struct Watchers {
     access: Access,
 }
 
-/// Replaces a long value by its hash, so that the changes of hours fit into memory.
+/// Replaces a long value by its hash, so that the changes of a run of several hours fit into memory.
 pub fn abridge(value: &[u8]) -> Vec<u8> {
     if value.len() <= KEPT_VALUE_BYTES_MAX {
         return value.to_vec();
@@ -54,7 +55,8 @@ fn watch(store: &Store, first: Revision) -> Result<TimedChanges, StoreError> {
     Ok(timed_changes)
 }
 
-/// After an error, the watch continues at the next member, behind the last complete response.
+/// Watches through etcd's protocol. After an error, the watch resumes at the next member, after the last complete
+/// response.
 fn watch_through_etcd(mut client: FailoverClient, first: Revision) -> Result<TimedChanges, String> {
     let mut timed_changes = TimedChanges::new();
     let mut clock = Clock::default();
@@ -143,9 +145,9 @@ fn compare(per_watch: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), 
         return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
     }
     for (number, changes) in per_watch.iter().enumerate() {
-        let mismatch = first.iter().zip(changes).find(|(one, other)| one != other);
-        if let Some((one, other)) = mismatch {
-            return Err(format!("watch 0 got {one:?}, but watch {number} got {other:?}"));
+        let mismatch = first.iter().zip(changes).find(|(expected, actual)| expected != actual);
+        if let Some((expected, actual)) = mismatch {
+            return Err(format!("watch 0 got {expected:?}, but watch {number} got {actual:?}"));
         }
         if first.len() != changes.len() {
             return Err(format!("watch 0 got {} changes, but watch {number} got {}", first.len(), changes.len()));

@@ -16,7 +16,7 @@ pub struct Addresses {
     pub etcd: SocketAddr,
 }
 
-/// Sockets that are bound, but do not listen.
+/// Sockets that are bound but do not listen. They keep their ports reserved until this value is dropped.
 #[derive(Debug, Default)]
 pub struct ReservedPorts {
     _sockets: Vec<Socket>,
@@ -35,11 +35,11 @@ impl Addresses {
         Ok(Self::reserve(member_count)?.0)
     }
 
-    /// Like [`Addresses::with_free_ports`]. On Linux, the system gives the ports to nobody else while the second value
-    /// lives, so a member finds them free at each start.
+    /// Like [`Addresses::with_free_ports`]. On Linux, the system does not assign the ports to any other socket while
+    /// the returned [`ReservedPorts`] exists, so a member finds them free at each start.
     pub fn reserve(member_count: u8) -> Result<(Vec<Self>, ReservedPorts), LaunchError> {
         let mut sockets = Vec::new();
-        let mut next = || {
+        let mut reserve_port = || {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
             socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
             socket.set_reuse_address(true)?;
@@ -47,12 +47,15 @@ impl Addresses {
             sockets.push(socket);
             address
         };
-        let all = (0..member_count).map(|_| Ok(Self { peer: next()?, client: next()?, http: next()?, etcd: next()? }));
-        let all =
-            all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))?;
-        // Other systems let nobody listen on a port that is bound.
+        let addresses = (0..member_count).map(|_| {
+            Ok(Self { peer: reserve_port()?, client: reserve_port()?, http: reserve_port()?, etcd: reserve_port()? })
+        });
+        let addresses = addresses
+            .collect::<std::io::Result<_>>()
+            .map_err(|error| LaunchError::cannot("find a free port", error))?;
+        // On other systems, a member could not listen on a port that is still bound, so release the ports.
         sockets.retain(|_| cfg!(target_os = "linux"));
-        Ok((all, ReservedPorts { _sockets: sockets }))
+        Ok((addresses, ReservedPorts { _sockets: sockets }))
     }
 
     /// This member's `[[member]]` table for a configuration file.

@@ -27,20 +27,20 @@ const CLOSED_PORT: u16 = 7999;
 /// and a log for each member, such as `n0` and `n0.log`.
 #[derive(Debug)]
 pub struct LocalCluster {
-    program: PathBuf,
+    binary: PathBuf,
     root: PathBuf,
     members: Vec<MemberProcess>,
 }
 
 impl LocalCluster {
-    /// A cluster without members. `program` is the path of `ios`, and `root` is an existing directory.
-    pub fn new(program: &Path, root: &Path) -> Self {
-        Self { program: program.to_owned(), root: root.to_owned(), members: Vec::new() }
+    /// A cluster without members. `binary` is the path of `ios`, and `root` is an existing directory.
+    pub fn new(binary: &Path, root: &Path) -> Self {
+        Self { binary: binary.to_owned(), root: root.to_owned(), members: Vec::new() }
     }
 
     /// Writes a configuration file that begins with `settings`, and formats the data directories.
-    pub fn prepare(program: &Path, root: &Path, settings: &str, members: &[Addresses]) -> Result<Self, LaunchError> {
-        let mut cluster = Self::new(program, root);
+    pub fn prepare(binary: &Path, root: &Path, settings: &str, members: &[Addresses]) -> Result<Self, LaunchError> {
+        let mut cluster = Self::new(binary, root);
         let written = fs::write(cluster.config(), configuration(settings, members));
         written.map_err(|error| LaunchError::cannot(format_args!("write {}", cluster.config().display()), error))?;
         members.iter().try_for_each(|member| cluster.add(member.client).format())?;
@@ -80,7 +80,7 @@ impl LocalCluster {
     /// Adds a member with the next id. This touches no file and starts no process.
     pub fn add(&mut self, client: SocketAddr) -> &mut MemberProcess {
         let id = self.ids().end;
-        self.members.push(MemberProcess::new(&self.program, &self.root, id, client));
+        self.members.push(MemberProcess::new(&self.binary, &self.root, id, client));
         self.get_mut(id)
     }
 
@@ -107,7 +107,7 @@ impl LocalCluster {
         self.members.iter_mut().try_for_each(MemberProcess::check)
     }
 
-    /// The id of the leader. If several members claim to lead, returns the one with the highest view.
+    /// The id of the leader. If several members report that they lead, returns the one with the highest view.
     pub fn leader(&self) -> Option<u8> {
         let leading =
             self.members.iter().filter_map(MemberProcess::status).filter(|status| status.role == ReportedRole::Leader);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A sentence for the user: what has failed, and why.
+/// An error with a message for the user that says what has failed, and why.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct LaunchError(pub(crate) String);

@@ -16,8 +16,8 @@
 //! # Ok::<(), iosdb_harness::LaunchError>(())
 //! ```
 //!
-//! A member stops when its parent ends, even by a crash: the member's standard input is a pipe from the parent,
-//! and `ios serve --until-eof` stops when the pipe closes.
+//! A member stops when its parent exits, even by a crash: the member's standard input is a pipe from the parent, and
+//! `ios serve --until-eof` stops when the pipe closes.
 
 mod addresses;
 mod cluster;

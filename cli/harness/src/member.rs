@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Nanos = Nanos::millis(500);
 /// These variables set the addresses of a single member. If several members inherited them, the members' addresses
 /// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
-/// Members do not inherit this variable, which may name the authority of another cluster.
+/// Members do not inherit this variable, which may name the certificate authority of another cluster.
 const AUTHORITY_VARIABLE: &str = "IOS_CACERT";
 
 /// The process of one member. Dropping this value kills the process. Changes to the path fields apply from the
@@ -38,8 +38,9 @@ pub struct MemberProcess {
     /// Every run of the member appends its log to this file.
     pub log_file: PathBuf,
     /// The path of `ios`.
-    pub program: PathBuf,
-    /// A command with arguments that replaces itself with the program, such as `nsenter`. It may be empty.
+    pub binary: PathBuf,
+    /// A prefix for the command line, such as `nsenter` with its arguments. That command must replace itself with
+    /// `ios`. The prefix may be empty.
     pub wrapper: Vec<OsString>,
     child: Option<Child>,
     /// The length of the log file in bytes at the last start.
@@ -48,18 +49,18 @@ pub struct MemberProcess {
 
 impl MemberProcess {
     /// A member whose files are in `root`. This touches no file and starts no process.
-    pub fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
+    pub fn new(binary: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
         let [config, data, log_file] =
             ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
-        let program = program.to_owned();
+        let binary = binary.to_owned();
         let wrapper = Vec::new();
-        Self { id, client, tls: None, config, data, log_file, program, wrapper, child: None, log_offset: 0 }
+        Self { id, client, tls: None, config, data, log_file, binary, wrapper, child: None, log_offset: 0 }
     }
 
     fn command(&self, subcommand: &str) -> Command {
-        let mut words = self.wrapper.iter().map(Path::new).chain([self.program.as_path()]);
-        let mut command = child::command(words.next().expect("the program is a word"), Purpose::Helper);
-        command.args(words).args([subcommand, "--id", &self.id.to_string()]);
+        let mut command_line = self.wrapper.iter().map(Path::new).chain([self.binary.as_path()]);
+        let mut command = child::command(command_line.next().expect("the program is a word"), Purpose::Helper);
+        command.args(command_line).args([subcommand, "--id", &self.id.to_string()]);
         command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
         ADDRESS_VARIABLES.into_iter().chain([AUTHORITY_VARIABLE]).for_each(|name| _ = command.env_remove(name));
         command
@@ -106,14 +107,14 @@ impl MemberProcess {
         kill_process(pid, signal).map_err(|error| LaunchError::cannot(format_args!("signal n{}", self.id), error))
     }
 
-    /// If the process has ended, reaps it and returns its exit status. Then the member can be started again.
+    /// If the process has exited, reaps it and returns its exit status. Then the member can be started again.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status)
     }
 
-    /// Fails if the process has ended, unless `exit_status`, `stop` or `kill` has already reported that.
+    /// Fails if the process has exited, unless `exit_status`, `stop` or `kill` has already reported that.
     pub(crate) fn check(&mut self) -> Result<(), LaunchError> {
         let status = self.child.as_mut().and_then(|child| child.try_wait().ok()?);
         status.map_or(Ok(()), |status| Err(self.exit_error(status)))
@@ -135,7 +136,7 @@ impl MemberProcess {
         self.stop()
     }
 
-    /// The member's status, or `None` if it is not running or does not answer.
+    /// The member's status, or `None` if it is not running or does not respond.
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
         query_status(self.target(), STATUS_TIMEOUT).ok()

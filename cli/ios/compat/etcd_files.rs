@@ -1,4 +1,4 @@
-//! A real etcd with leases, users and roles moves to Ios and back, as in `docs/start/moving-from-etcd.md`.
+//! Migrates a real etcd with leases, users and roles to Ios and back, as in `docs/start/moving-from-etcd.md`.
 //! `IOS_MOVED_KEYS` sets the number of keys.
 
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     etcdctl::{etcdctl_at, output_of},
     fixture::{
         Cluster, Process, assert_success,
-        backups::{blank, start_restored},
+        backups::{start_restored, unformatted_cluster},
         code_and_text, eventually,
         import::{Import, PAGE, cluster},
         unique_loopback_address,
@@ -15,18 +15,19 @@ use crate::{
 use serde_json::Value;
 use std::{env, fs, net::Ipv4Addr, path::Path, process::Stdio};
 
-fn ask_as(user: &str, address: &str, words: &str) -> String {
+fn etcdctl_as(user: &str, address: &str, arguments: &str) -> String {
     let mut command = etcdctl_at(address, &["--user", user, "--command-timeout=120s", "--dial-timeout=20s"]);
-    command.args(words.split(' '));
+    command.args(arguments.split(' '));
     output_of(command, "")
 }
 
-fn send_request(address: &str, words: &str) -> String {
-    ask_as("root:r", address, words)
+fn etcdctl_as_root(address: &str, arguments: &str) -> String {
+    etcdctl_as("root:r", address, arguments)
 }
 
-fn filled_etcd(host: Ipv4Addr, place: &Cluster) -> Etcd {
-    let etcd = Etcd::start(host, place.root.path());
+/// Starts an etcd in the directory of `machine`, and fills it with keys, a lease, users and roles.
+fn filled_etcd(host: Ipv4Addr, machine: &Cluster) -> Etcd {
+    let etcd = Etcd::start(host, machine.root.path());
     for batch in 0..env::var("IOS_MOVED_KEYS").map_or(500, |keys| keys.parse().unwrap()) / 125 {
         let puts: String = (0..125).map(|key| format!("put k/{key}/{batch} v{}\n", "v".repeat(key))).collect();
         assert!(output_of(etcdctl_at(&etcd.address, &["txn"]), &format!("\n{puts}\n\n")).contains("SUCCESS"));
@@ -46,9 +47,9 @@ fn filled_etcd(host: Ipv4Addr, place: &Cluster) -> Etcd {
     etcd
 }
 
-/// All keys, without the `ignored` fields. Also checks the rights and the lease of [`filled_etcd`].
+/// Returns all keys, without the `ignored` fields. Also checks the permissions and the lease of [`filled_etcd`].
 fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
-    for (user, words, expected) in [
+    for (user, arguments, expected) in [
         ("app:a", "del app/none", "0\n"),
         ("app:a", "get leased", "permission denied"),
         ("reader:b", "get app/a", "app/a\n2\n"),
@@ -56,23 +57,23 @@ fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
         ("reader:a", "get app/a", "authentication failed"),
         ("root:r", "user list", "app\nreader\nroot\ntls\n"),
     ] {
-        let answer = ask_as(user, address, words);
-        assert!(answer.contains(expected), "{user} {words}: {answer}");
+        let output = etcdctl_as(user, address, arguments);
+        assert!(output.contains(expected), "{user} {arguments}: {output}");
     }
     assert!(output_of(etcdctl_at(address, &["get", "app/a"]), "").contains("user name is empty"));
-    let lease = send_request(
+    let lease = etcdctl_as_root(
         address,
-        &format!("lease timetolive --keys {}", send_request(address, "lease list").lines().last().unwrap()),
+        &format!("lease timetolive --keys {}", etcdctl_as_root(address, "lease list").lines().last().unwrap()),
     );
     assert!(lease.contains("TTL(3000s)") && lease.contains("[leased]"), "{lease}");
-    let mut all: Value = serde_json::from_str(&send_request(address, "get a --from-key -w json")).unwrap();
-    let mut keys = std::mem::take(all["kvs"].as_array_mut().unwrap());
+    let mut response: Value = serde_json::from_str(&etcdctl_as_root(address, "get a --from-key -w json")).unwrap();
+    let mut keys = std::mem::take(response["kvs"].as_array_mut().unwrap());
     keys.iter_mut().for_each(|key| key.as_object_mut().unwrap().retain(|field, _| !ignored.contains(&&**field)));
     keys
 }
 
 fn await_keys(address: &str) {
-    eventually("the keys are served", || send_request(address, "get app/a") == "app/a\n2\n");
+    eventually("the keys are served", || etcdctl_as_root(address, "get app/a") == "app/a\n2\n");
 }
 
 fn restored(members: u8, file: &Path) -> Cluster {
@@ -81,21 +82,22 @@ fn restored(members: u8, file: &Path) -> Cluster {
     cluster
 }
 
-fn run(place: &Cluster, line: &str) -> String {
-    let output = shell(place, line).env("ETCDCTL_USER", "root:r").output().unwrap();
+fn run(machine: &Cluster, line: &str) -> String {
+    let output = shell(machine, line).env("ETCDCTL_USER", "root:r").output().unwrap();
     assert_success(&output);
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-/// The command of the page that contains `part`, for an etcd at `host`.
+/// The command in the documentation page that contains `part`, adapted to an etcd at `host`.
 fn page_line(part: &str, host: Ipv4Addr) -> String {
     let line = PAGE.lines().find(|line| line.contains(part) && !line.contains('`')).expect(part);
     line.replace("10.0.0.7", &host.to_string()).replace("/var/lib/etcd", "etcd")
 }
 
-fn rejection(place: &Cluster, file: &str) -> String {
-    let output = shell(place, &format!("ios restore {file} --data refused")).output().unwrap();
-    assert!(output.status.code() == Some(4) && !place.root.path().join("refused").exists(), "{output:?}");
+/// Asserts that `ios restore` rejects `file` without creating a data directory. Returns the error message.
+fn restore_error(machine: &Cluster, file: &str) -> String {
+    let output = shell(machine, &format!("ios restore {file} --data refused")).output().unwrap();
+    assert!(output.status.code() == Some(4) && !machine.root.path().join("refused").exists(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
@@ -105,66 +107,68 @@ fn a_live_import_copies_users() {
     let etcd = filled_etcd(unique_loopback_address(), &ios);
     let address = ios.etcd_address(0).to_string();
     for options in [&[][..], &["--etcd-user", "root:wrong"], &["--etcd-user", "app:a"]] {
-        let refused = Import::start(&ios, &etcd.address, options).wait();
-        assert!(refused.code == Some(4) && refused.notices.contains("--etcd-user"), "{refused:?}");
+        let rejected = Import::start(&ios, &etcd.address, options).wait();
+        assert!(rejected.code == Some(4) && rejected.notices.contains("--etcd-user"), "{rejected:?}");
     }
     let revisions = ["create_revision", "mod_revision", "version"];
-    // The second import finds authentication on, and a right that it has to take away.
+    // The second import finds authentication enabled, and a permission that it has to revoke.
     for options in [&["--etcd-user", "root:r"][..], &["--etcd-user", "root:r", "--user", "root:r", "--replace"]] {
-        send_request(&etcd.address, "user grant-role reader app");
+        etcdctl_as_root(&etcd.address, "user grant-role reader app");
         let mut import = Import::start(&ios, &etcd.address, options);
         import.expect("press Ctrl-C");
-        send_request(&etcd.address, "user revoke-role reader app");
-        let ended = import.end();
-        assert!(ended.answer.contains("4 users and 2 roles are copied, and authentication is on"), "{ended:?}");
-        assert!(ended.code == Some(0) && contents(&address, &revisions) == contents(&etcd.address, &revisions));
-        send_request(&address, "role grant-permission app read leased");
+        etcdctl_as_root(&etcd.address, "user revoke-role reader app");
+        let outcome = import.interrupt();
+        assert!(outcome.stdout.contains("4 users and 2 roles are copied, and authentication is on"), "{outcome:?}");
+        assert!(outcome.code == Some(0) && contents(&address, &revisions) == contents(&etcd.address, &revisions));
+        etcdctl_as_root(&address, "role grant-permission app read leased");
     }
 }
 
 #[test]
 fn etcd_moves_to_ios_and_back_by_snapshots() {
-    let place = blank(1);
+    let machine = unformatted_cluster(1);
     let host = unique_loopback_address();
-    let etcd = filled_etcd(host, &place);
+    let etcd = filled_etcd(host, &machine);
     let original = contents(&etcd.address, &["lease"]);
-    let path = |name| place.root.path().join(name);
-    run(&place, &page_line("save etcd.db", host));
+    let path = |name| machine.root.path().join(name);
+    run(&machine, &page_line("save etcd.db", host));
     drop(etcd);
-    let whole = fs::read(path("etcd.db")).unwrap();
-    let mut flipped = whole.clone();
-    let end = whole.len();
+    let snapshot = fs::read(path("etcd.db")).unwrap();
+    let mut flipped = snapshot.clone();
+    let end = snapshot.len();
     flipped[end / 2] ^= 1;
-    let cuts = [100, end / 2, end - 32, end - 1].map(|length| (&whole[..length], "is cut off"));
+    let cuts = [100, end / 2, end - 32, end - 1].map(|length| (&snapshot[..length], "is cut off"));
     for (bytes, expected) in cuts.into_iter().chain([(&flipped[..], "is damaged")]) {
         fs::write(path("bad.db"), bytes).unwrap();
-        assert!(rejection(&place, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
+        assert!(restore_error(&machine, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
     }
     let ios = restored(3, &path("etcd.db"));
     let mut addresses = (0..3).map(|id| ios.etcd_address(id).to_string());
-    let follower = addresses.find(|it| send_request(it, "endpoint status").contains("false, false")).unwrap();
+    let follower =
+        addresses.find(|address| etcdctl_as_root(address, "endpoint status").contains("false, false")).unwrap();
     assert!(contents(&follower, &["lease"]) == original);
 
-    send_request(&follower, "put new 1");
+    etcdctl_as_root(&follower, "put new 1");
     ios.ios(&["quota", "set", "app/", "1MiB", "--user", "root:r"]);
-    run(&place, &page_line("save ios.db", host).replace("10.0.1.1:2379", &follower));
+    run(&machine, &page_line("save ios.db", host).replace("10.0.1.1:2379", &follower));
     let copy = restored(1, &path("ios.db"));
     assert!(copy.ios(&["quota", "list", "--user", "root:r"]).contains("app/"));
     for part in ["status ios.db", "mv /var", "restore ios.db"] {
-        run(&place, &page_line(part, host));
+        run(&machine, &page_line(part, host));
     }
-    assert!(run(&place, "ios backup inspect etcd/member/snap/db").contains("members n0 n1 n2"));
-    let etcd = Etcd::start(host, place.root.path());
+    assert!(run(&machine, "ios backup inspect etcd/member/snap/db").contains("members n0 n1 n2"));
+    let etcd = Etcd::start(host, machine.root.path());
     assert!(contents(&etcd.address, &[]) == contents(&follower, &[]));
 
-    // etcd can change the tree that Ios wrote. After that, the buckets of Ios are out of date.
-    let deleted: Value = serde_json::from_str(&send_request(&etcd.address, "del k/ --prefix -w json")).unwrap();
-    send_request(&etcd.address, "put new 2");
-    let compacted = send_request(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
+    // etcd must be able to modify the B+tree that Ios wrote. After that, the Ios-specific buckets in the file are out
+    // of date.
+    let deleted: Value = serde_json::from_str(&etcdctl_as_root(&etcd.address, "del k/ --prefix -w json")).unwrap();
+    etcdctl_as_root(&etcd.address, "put new 2");
+    let compacted = etcdctl_as_root(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
     assert!(compacted.starts_with("compacted"), "{compacted}");
-    run(&place, &page_line("save etcd.db", host));
-    let again = restored(1, &path("etcd.db"));
-    assert!(contents(&again.etcd_address(0).to_string(), &["lease"]) == contents(&etcd.address, &["lease"]));
+    run(&machine, &page_line("save etcd.db", host));
+    let second_restore = restored(1, &path("etcd.db"));
+    assert!(contents(&second_restore.etcd_address(0).to_string(), &["lease"]) == contents(&etcd.address, &["lease"]));
 }
 
 fn ios_etcd(name: &str, host: Ipv4Addr) -> String {
@@ -175,61 +179,63 @@ fn ios_etcd(name: &str, host: Ipv4Addr) -> String {
     )
 }
 
-/// etcd must not take a directory of Ios for empty, and must leave it as it is.
-fn assert_etcd_fails(place: &Cluster, host: Ipv4Addr) {
-    let files = run(place, "find etcd -type f");
+/// etcd must fail on a data directory of Ios instead of treating it as empty, and must not modify it.
+fn assert_etcd_fails(machine: &Cluster, host: Ipv4Addr) {
+    let files = run(machine, "find etcd -type f");
     for flags in ["", "--wal-dir elsewhere"] {
         let line = format!("{} {flags}", ios_etcd("etcd", host).replacen("ios", "timeout 20", 1));
-        let (code, text) = code_and_text(&mut shell(place, &line));
+        let (code, text) = code_and_text(&mut shell(machine, &line));
         assert!(code != 0 && text.contains("is a directory"), "{line}: {text}");
     }
-    assert_eq!(run(place, "find etcd -type f"), files);
+    assert_eq!(run(machine, "find etcd -type f"), files);
 }
 
 #[test]
 fn ios_etcd_starts_on_a_converted_or_restored_directory() {
-    let place = blank(1);
-    let [host, other] = [(); 2].map(|()| unique_loopback_address());
-    let start = |name, host| Process(shell(&place, &ios_etcd(name, host)).stderr(Stdio::null()).spawn().unwrap());
-    let etcd = filled_etcd(host, &place);
+    let machine = unformatted_cluster(1);
+    let [host, other_host] = [(); 2].map(|()| unique_loopback_address());
+    let start = |name, host| Process(shell(&machine, &ios_etcd(name, host)).stderr(Stdio::null()).spawn().unwrap());
+    let etcd = filled_etcd(host, &machine);
     let address = etcd.address.clone();
     let original = contents(&etcd.address, &["lease"]);
-    run(&place, &page_line("save etcd.db", host));
-    assert!(rejection(&place, "etcd/member/snap/db").contains("running etcd"));
-    send_request(&address, "put late 1");
+    run(&machine, &page_line("save etcd.db", host));
+    assert!(restore_error(&machine, "etcd/member/snap/db").contains("running etcd"));
+    etcdctl_as_root(&address, "put late 1");
     drop(etcd);
     // As after a crash, the last write is only in the WAL.
-    run(&place, "head -c -32 etcd.db >etcd/member/snap/db");
-    assert!(rejection(&place, "etcd/member/snap/db").contains("may lack writes"));
-    let refused = shell(&place, &ios_etcd("etcd", host)).output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--for-etcd"), "{refused:?}");
+    run(&machine, "head -c -32 etcd.db >etcd/member/snap/db");
+    assert!(restore_error(&machine, "etcd/member/snap/db").contains("may lack writes"));
+    let rejected = shell(&machine, &ios_etcd("etcd", host)).output().unwrap();
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("--for-etcd"), "{rejected:?}");
 
-    run(&place, &page_line("--for-etcd", host));
-    assert_etcd_fails(&place, host);
+    run(&machine, &page_line("--for-etcd", host));
+    assert_etcd_fails(&machine, host);
     let ios = start("etcd", host);
     await_keys(&address);
     let new_password = etcdctl_at(&address, &["--user=root:r", "user", "passwd", "root", "--interactive=false"]);
     assert!(output_of(new_password, "r\n").contains("Password updated"));
-    send_request(&address, &format!("snapshot save {}/ios.db", place.root.path().display()));
+    etcdctl_as_root(&address, &format!("snapshot save {}/ios.db", machine.root.path().display()));
     drop(ios);
-    assert_etcd_fails(&place, host);
+    assert_etcd_fails(&machine, host);
 
-    let members = [("a", host), ("b", other)].map(|(name, own)| {
-        let urls =
-            format!("a=http://{host}:2380,b=http://{other}:2380 --initial-advertise-peer-urls http://{own}:2380");
+    let members = [("a", host), ("b", other_host)].map(|(name, member_host)| {
+        let urls = format!(
+            "a=http://{host}:2380,b=http://{other_host}:2380 \
+                --initial-advertise-peer-urls http://{member_host}:2380"
+        );
         run(
-            &place,
+            &machine,
             &format!("etcdutl snapshot restore ios.db --name {name} --data-dir {name} --initial-cluster {urls}"),
         );
-        start(name, own)
+        start(name, member_host)
     });
     await_keys(&address);
     assert!(contents(&address, &["lease"]) == original);
-    assert_eq!(send_request(&address, "member list").lines().count(), 2);
+    assert_eq!(etcdctl_as_root(&address, "member list").lines().count(), 2);
     drop(members);
 
-    // etcd verifies the hash that Ios has made.
-    run(&place, &page_line("mv /var", host));
-    run(&place, &page_line("restore ios.db", host));
-    await_keys(&Etcd::start(host, place.root.path()).address);
+    // etcd verifies the hash that Ios has appended to the snapshot.
+    run(&machine, &page_line("mv /var", host));
+    run(&machine, &page_line("restore ios.db", host));
+    await_keys(&Etcd::start(host, machine.root.path()).address);
 }

@@ -1,11 +1,11 @@
-//! `ios import --etcd` and `ios export --etcd` with a real etcd, as in `docs/start/moving-from-etcd.md`.
+//! Tests `ios import --etcd` and `ios export --etcd` with a real etcd, as in `docs/start/moving-from-etcd.md`.
 
 use crate::{
     etcdctl::etcdctl_at,
     fixture::{
         Cluster, IOS, Process, assert_success,
         certificates::write_certificates,
-        clean, eventually,
+        clean_environment, eventually,
         import::{ADDRESSES, Import, PAGE, cluster, revision},
         pages::lines,
         unique_loopback_address,
@@ -18,14 +18,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Starts the command line of an etcd that a test compares with.
+/// Returns the base command for an etcd that a test compares Ios with.
 ///
-/// etcd 3.5 may read a stale slot past the end of its buffer of uncommitted writes (`bucketBuffer.Range`, mended in
+/// etcd 3.5 may read a stale slot past the end of its buffer of uncommitted writes (`bucketBuffer.Range`, fixed in
 /// 3.6). It then sees an old version of a user, and denies even `root`. A commit after each write avoids that. No test
-/// cuts etcd's power, so these commits need no sync.
+/// simulates a power loss of etcd, so these commits need no sync.
 pub fn etcd_command() -> Command {
     let mut command = tool("etcd");
-    clean(&mut command);
+    clean_environment(&mut command);
     command.args(["--backend-batch-limit", "1", "--unsafe-no-fsync", "--bcrypt-cost", "4"]);
     command
 }
@@ -69,8 +69,8 @@ impl Etcd {
         let address = format!("{address}:2379");
         let etcd = Self { address, url, tls_options, _process: Process(child.unwrap()) };
         eventually("etcd serves", || {
-            let answer = etcd.etcdctl(&["endpoint", "health"]);
-            answer.contains("is healthy") || answer.contains("user name is empty")
+            let output = etcd.etcdctl(&["endpoint", "health"]);
+            output.contains("is healthy") || output.contains("user name is empty")
         });
         etcd
     }
@@ -99,8 +99,8 @@ fn an_import_continues_after_etcd_restarts() {
     let etcd = Etcd::start(address, target.root.path());
     etcd.etcdctl(&["put", "c", "1"]);
     eventually("a new key is copied", || target.ios(&["ls"]) == "a, 1\nc, 1\n");
-    let ended = import.end();
-    assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys and 1 leases"), "{ended:?}");
+    let outcome = import.interrupt();
+    assert!(outcome.code == Some(0) && outcome.stdout.contains("the same 2 keys and 1 leases"), "{outcome:?}");
     assert!(target.ios(&["lease", "show", lease]).ends_with("\na\n"));
 }
 
@@ -109,17 +109,18 @@ fn an_etcd_with_tls_is_imported() {
     let target = cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "a", "1"]);
-    let for_etcd = |word: &String| word.strip_prefix("--").map_or(word.clone(), |name| format!("--etcd-{name}"));
+    let for_etcd =
+        |argument: &String| argument.strip_prefix("--").map_or(argument.clone(), |name| format!("--etcd-{name}"));
     let tls_options: Vec<String> = etcd.tls_options.iter().map(for_etcd).collect();
-    let tls_options: Vec<&str> = tls_options.iter().map(|word| &**word).collect();
-    let refused = Import::start(&target, &etcd.url, &tls_options[..2]).wait();
-    assert!(refused.code == Some(6) && refused.notices.contains("etcd: "), "without a certificate: {refused:?}");
+    let tls_options: Vec<&str> = tls_options.iter().map(|argument| &**argument).collect();
+    let rejected = Import::start(&target, &etcd.url, &tls_options[..2]).wait();
+    assert!(rejected.code == Some(6) && rejected.notices.contains("etcd: "), "without a certificate: {rejected:?}");
     let mut import = Import::start(&target, &etcd.url, &tls_options);
     import.expect("1 keys are copied");
     etcd.etcdctl(&["put", "b", "1"]);
     eventually("a new key is copied", || target.ios(&["ls"]) == "a, 1\nb, 1\n");
-    let ended = import.end();
-    assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
+    let outcome = import.interrupt();
+    assert!(outcome.code == Some(0) && outcome.stdout.contains("the same 2 keys"), "{outcome:?}");
 }
 
 /// Runs both `make-mirror` commands of `docs/start/moving-from-etcd.md`. The first command copies the keys that have a
@@ -155,7 +156,7 @@ fn etcdctl_mirrors_in_both_directions() {
 /// environment variable.
 pub fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), search_path().display());
     shell.env("PATH", path).current_dir(cluster.root.path()).args(["-c", &format!("exec {line}")]);
     shell
@@ -175,7 +176,7 @@ fn the_import_command_of_the_kubernetes_page_works() {
     let line = line.replace("apiserver-etcd-client.key", "../key");
     let mut import = Import::run(shell(&target, &line).current_dir(target.data(0)));
     import.expect("1 keys are copied");
-    assert_eq!((import.end().code, &*target.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
+    assert_eq!((import.interrupt().code, &*target.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
 }
 
 #[test]
@@ -188,13 +189,13 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     }
     let mut import = Import::start(&ios, &etcd.url, &[]);
     import.expect("4 keys are copied");
-    assert_eq!(import.end().code, Some(0));
+    assert_eq!(import.interrupt().code, Some(0));
     let lease = ios.ios(&["lease", "grant", "600s"]).trim().to_owned();
     ios.ios(&["put", "leased", "1", "--lease", &lease]);
     ios.ios(&["txn", "delete a-deleted; put changed 2; delete z-deleted"]);
     let ios_revision = revision(&ios);
-    let refused = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
-    assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("add --replace"));
+    let rejected = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
+    assert!(rejected.status.code() == Some(4) && String::from_utf8_lossy(&rejected.stderr).contains("add --replace"));
 
     let steps = PAGE.split_once("### By an export").unwrap().1.split("```sh\n").skip(1).take(2);
     let steps: Vec<&str> = steps.flat_map(|block| block.split_once("   ```").unwrap().0.lines()).collect();
@@ -222,8 +223,8 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let resumed = etcd.etcdctl(&["watch", "new", "--rev", &(ios_revision + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // etcd's revision has been bumped once, so a second export must ask for only a small bump. If each restore added
-    // Ios's whole revision again, etcd's revision would soon exceed 2^53.
+    // etcd's revision has been bumped once, so a second export must need only a small bump. If each restore added Ios's
+    // whole revision again, etcd's revision would soon exceed 2^53.
     let second_export: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
     assert!(second_export["bump_revision"].as_u64().unwrap() < ios_revision / 100, "{second_export}");
 }

@@ -1,7 +1,7 @@
 //! Runs the test suites of Python etcd clients against Ios.
 
 use crate::{
-    fixture::{Cluster, clean},
+    fixture::{Cluster, clean_environment},
     tools::{require, tool},
 };
 use std::process::{Command, Output};
@@ -12,15 +12,15 @@ const KNOWN_FAILURES: &str = include_str!("etcd-suites/exceptions");
 fn python(arguments: &[&str]) -> Command {
     let mut command = tool("python3");
     command.args(arguments);
-    clean(&mut command);
+    clean_environment(&mut command);
     command
 }
 
 /// Returns the root directory (`sys.prefix`) of the Python installation that has the clients and their tests. Panics if
 /// the clients or their tests are missing.
 fn require_installation() -> String {
-    let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
-    require(&mut python(&["-c", program])).trim().to_owned()
+    let script = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
+    require(&mut python(&["-c", script])).trim().to_owned()
 }
 
 /// Runs the tests at `location` except for those in `skipped` and the known failures.

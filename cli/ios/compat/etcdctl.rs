@@ -76,13 +76,14 @@ const CLUSTER_COMMANDS: [(&str, &str); 11] = [
 ];
 
 /// Runs `etcdctl` with these space-separated arguments. `''` stands for an empty argument.
-fn send_request(cluster: &Cluster, arguments: &str, input: &str) -> String {
-    let words: Vec<&str> = arguments.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
-    output_of(etcdctl(cluster, &[0, 1, 2], &words), input)
+fn run_etcdctl(cluster: &Cluster, arguments: &str, input: &str) -> String {
+    let split_arguments: Vec<&str> =
+        arguments.split(' ').map(|argument| if argument == "''" { "" } else { argument }).collect();
+    output_of(etcdctl(cluster, &[0, 1, 2], &split_arguments), input)
 }
 
 fn check(cluster: &Cluster, arguments: &str, expected: &str) {
-    let printed = send_request(cluster, arguments, "");
+    let printed = run_etcdctl(cluster, arguments, "");
     assert!(printed.contains(expected), "etcdctl {arguments}: {printed}");
 }
 
@@ -92,11 +93,11 @@ fn etcdctl_commands_work() {
     cluster.leader();
     KEY_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     for (input, expected) in TRANSACTIONS {
-        let printed = send_request(&cluster, "txn", input);
+        let printed = run_etcdctl(&cluster, "txn", input);
         assert!(printed.contains(expected), "etcdctl txn {input:?}: {printed}");
     }
     CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
-    assert_eq!(send_request(&cluster, "alarm list", ""), "");
+    assert_eq!(run_etcdctl(&cluster, "alarm list", ""), "");
 
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
@@ -113,7 +114,7 @@ fn etcdctl_lease_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let check = |arguments: &str, expected: &str| check(&cluster, arguments, expected);
-    let granted = send_request(&cluster, "lease grant 100", "");
+    let granted = run_etcdctl(&cluster, "lease grant 100", "");
     let lease = granted.split(' ').nth(1).expect("the id is the second word");
     check(&format!("lease timetolive {lease}"), "remaining(");
     check(&format!("put e 1 --lease={lease}"), "OK");
@@ -121,7 +122,7 @@ fn etcdctl_lease_commands_work() {
     check(&format!("lease keep-alive --once {lease}"), "keepalived with TTL(100)");
     check("lease list", lease);
     check(&format!("lease revoke {lease}"), "revoked");
-    assert!(!send_request(&cluster, "get e -w json", "").contains("count"), "the leased key is gone");
+    assert!(!run_etcdctl(&cluster, "get e -w json", "").contains("count"), "the leased key is gone");
     check(&format!("lease timetolive {lease}"), "already expired");
     check("put e 1 --lease=123", "requested lease not found");
 }
@@ -161,7 +162,7 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
     for line in lines.map(Result::unwrap) {
         // An event is three lines: what happened, the key, and the value.
         let Ok(number) = line.parse::<i32>() else { continue };
-        // An unanswered put is retried, so the same number may appear twice.
+        // A put without a response is retried, so the same number may appear twice.
         assert!(number == last || number == last + 1, "{number} after {last}");
         last = number;
         if number == 39 {
@@ -215,26 +216,26 @@ fn clients_with_a_certificate_use_tls() {
     (0..3).for_each(|id| cluster.start_member(id));
     cluster.leader();
 
-    let send_request = |certificates: &[&str], arguments: &str| {
+    let run_etcdctl = |certificates: &[&str], arguments: &str| {
         let endpoint = format!("https://{}", cluster.etcd_address(0));
         let mut command = etcdctl_at(&endpoint, &["--cacert", &ca, "--dial-timeout", "2s"]);
         command.args(certificates).args(arguments.split(' '));
         output_of(command, "")
     };
     let client_cert = ["--cert", &cert, "--key", &key];
-    assert_eq!(send_request(&client_cert, "put a 1"), "OK\n");
-    assert!(send_request(&client_cert, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
-    assert_eq!(send_request(&client_cert, "endpoint health --cluster").matches("is healthy").count(), 3);
-    let refused = send_request(&[], "get a");
-    assert!(refused.contains("rror"), "without a certificate: {refused}");
+    assert_eq!(run_etcdctl(&client_cert, "put a 1"), "OK\n");
+    assert!(run_etcdctl(&client_cert, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
+    assert_eq!(run_etcdctl(&client_cert, "endpoint health --cluster").matches("is healthy").count(), 3);
+    let rejection = run_etcdctl(&[], "get a");
+    assert!(rejection.contains("rror"), "without a certificate: {rejection}");
 
     // A client without TLS is rejected, and does not affect others.
     let mut plain = connect(cluster.etcd_address(0));
     plain.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-    let mut answer = Vec::new();
-    let _ = plain.read_to_end(&mut answer);
-    assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
-    assert_eq!(send_request(&client_cert, "get a --print-value-only"), "1\n");
+    let mut response = Vec::new();
+    let _ = plain.read_to_end(&mut response);
+    assert!(!response.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&response));
+    assert_eq!(run_etcdctl(&client_cert, "get a --print-value-only"), "1\n");
     cluster.ios(&["health"]);
 }
 
@@ -273,13 +274,19 @@ fn etcdctl_adds_and_removes_members() {
     cluster.ios(&["put", "a", "1"]);
     let endpoint = cluster.etcd_address(0).to_string();
     let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
-    let new = cluster.add_machine();
-    assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));
+    let new_member = cluster.add_machine();
+    assert_success(&etcdctl(&[
+        "member",
+        "add",
+        "n3",
+        "--peer-urls",
+        &format!("http://{}", cluster.peer_address(new_member)),
+    ]));
     assert!(String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap().contains("4, unstarted, , http://"));
     assert_eq!(voters(&cluster), [0, 1, 2]);
 
-    cluster.start_new_disk(new, &[]);
-    eventually("the leader promotes the new member", || voters(&cluster).contains(&new));
+    cluster.start_new_disk(new_member, &[]);
+    eventually("the leader promotes the new member", || voters(&cluster).contains(&new_member));
     let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
     let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
     assert_eq!((list.lines().count(), voters(&cluster)), (4, vec![0, 1, 2, 3]), "{list}");

@@ -139,14 +139,14 @@ impl Kubernetes {
     /// All objects at `path`, read in pages of 10.
     fn list(&self, path: &str) -> Vec<Value> {
         let mut objects = Vec::new();
-        let mut next = String::new();
+        let mut continue_token = String::new();
         loop {
-            let page = self.expect(200, "GET", &format!("{path}?limit=10&continue={next}"), "");
+            let page = self.expect(200, "GET", &format!("{path}?limit=10&continue={continue_token}"), "");
             let items = page["items"].as_array().unwrap();
             assert!(items.len() <= 10, "{page}");
             objects.extend_from_slice(items);
             let Some(token) = page["metadata"]["continue"].as_str() else { return objects };
-            token.clone_into(&mut next);
+            token.clone_into(&mut continue_token);
         }
     }
 

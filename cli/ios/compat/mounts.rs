@@ -1,9 +1,10 @@
-//! Members on file systems that are full, read-only, hidden by another mount, or unmounted. These tests need root.
+//! Tests members on file systems that are full, read-only, hidden by another mount, or unmounted. These tests need
+//! root.
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, assert_success, clean, doctor::doctor, eventually, hints::AdvisedCluster,
-        unique_loopback_address,
+        Cluster, IOS, Process, TIMEOUT, assert_success, clean_environment, doctor::doctor, eventually,
+        hints::OperatedCluster, unique_loopback_address,
     },
     tools::{require_root, tool},
 };
@@ -76,7 +77,7 @@ fn following_the_doctors_hint_fixes_a_full_disk() {
     // The directory and the disk are declared first, so that they outlive the member that uses them.
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&dir.path().join("disk"), 9 << 20);
-    let mut advised = AdvisedCluster::new();
+    let mut advised = OperatedCluster::new();
     // Otherwise the doctor reports that this disk limits the quota.
     advised.cluster.edit_config(|text| format!("node.disk = \"1024GiB\"\n{text}"));
     advised.cluster.kill(0);
@@ -109,8 +110,11 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     fill_half_a_segment(&cluster);
     eventually("the member logs the problem", || cluster.log(0).contains("its disk is full"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
-    let found = doctor(&cluster);
-    assert!(found.contains("its disk is full") && found.contains("the member recovers automatically"), "{found}");
+    let diagnostics = doctor(&cluster);
+    assert!(
+        diagnostics.contains("its disk is full") && diagnostics.contains("the member recovers automatically"),
+        "{diagnostics}"
+    );
     fs::remove_file(filler).unwrap();
     cluster.ios(&["put", "a", "2"]);
     cluster.signal(0, Signal::TERM);
@@ -119,7 +123,7 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     disk.remount("ro");
     for command in ["fsck", "inspect"] {
         let mut ios = Command::new(IOS);
-        clean(&mut ios);
+        clean_environment(&mut ios);
         assert_success(&ios.arg(command).arg(&data).output().unwrap());
     }
     cluster.start_member(0);
@@ -146,7 +150,7 @@ fn members_that_have_filled_their_volumes_take_a_backup_and_recover() {
     (0..70).for_each(|_| _ = store.put("old/0", &value).unwrap());
     assert!((0..3).all(|id| !cluster.log(id).contains("disk is full")));
 
-    // Another program takes the rest, which must neither prevent a backup nor lower the quota.
+    // Another process fills the remaining space. That must neither prevent a backup nor lower the quota.
     store.put("old/0", &value).unwrap();
     (0..3).for_each(|id| cluster.kill(id));
     let fillers = disks.each_ref().map(SmallDisk::fill);
@@ -218,7 +222,7 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     // The member sees a different `/etc/hosts`, in its own mount namespace.
     let mut unshare = tool("unshare");
     let serve = cluster.command(&["serve"]);
-    clean(&mut unshare);
+    clean_environment(&mut unshare);
     unshare.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);
     unshare.arg(serve.get_program()).args(serve.get_args()).arg("--data").arg(cluster.data(0));
     let mut member = Process::start(unshare.stderr(File::create(cluster.root.path().join("n0.log")).unwrap()));
@@ -229,12 +233,13 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
 }
 
-/// A start needs no space. The next segment does, which is created when half of 2 MiB is used.
+/// Writes enough for the member to notice a full disk. Starting needs no space, but creating the next journal segment
+/// does, and that happens once half of the current 2 MiB segment is used.
 fn fill_half_a_segment(cluster: &Cluster) {
     let value = "x".repeat(100_000);
     cluster.ios(&["put", "padding", &value]);
     for _ in 0..11 {
-        // A single member takes no more writes once it has found its disk full.
+        // A single-member cluster rejects all further writes once it has found its disk full.
         if !cluster.command(&["put", "padding", &value, "--timeout", "5s"]).output().unwrap().status.success() {
             break;
         }

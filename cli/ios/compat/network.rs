@@ -1,7 +1,7 @@
 //! Uses network namespaces to emulate machines, and captures all traffic between the machines. Requires root.
 
 use crate::{
-    fixture::{Process, assert_success, clean, eventually},
+    fixture::{Process, assert_success, clean_environment, eventually},
     tools::{require_root, tool},
 };
 use rustix::{
@@ -69,7 +69,7 @@ impl Network {
     /// A command that runs `program` on the machine `id`, counted from 0.
     pub fn command(&self, id: usize, program: &str) -> Command {
         let mut command = tool("nsenter");
-        clean(&mut command);
+        clean_environment(&mut command);
         command.arg(format!("--net={}", namespace_of(&self.machines[id]))).arg(program);
         command
     }
@@ -78,7 +78,7 @@ impl Network {
     pub fn packets(&mut self) -> &[Packet] {
         let mut frame = vec![0; 1 << 17];
         while let Ok((length, _)) = recv(&self.capture, &mut frame[..], RecvFlags::DONTWAIT) {
-            // These are the offsets of the addresses in an Ethernet frame with IPv4.
+            // In an Ethernet frame with IPv4, bytes 26 to 33 hold the source and destination addresses.
             if let Some(&[10, 0, 0, from, 10, 0, 0, to]) = frame[..length].get(26..34) {
                 self.packets.push(Packet { from, to, text: String::from_utf8_lossy(&frame[..length]).into_owned() });
             }

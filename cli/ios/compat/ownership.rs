@@ -1,10 +1,12 @@
-//! Root works in another user's directory: it hands over what it creates, and nothing else, and follows no link.
+//! Tests `ios` running as root in a directory that belongs to another user, called the owner here. `ios` must give the
+//! files that it creates to the owner, must not change the owner of any other file, and must not follow links, because
+//! the owner could use them to attack root's files.
 
 use crate::{
     fixture::{
         Cluster, Process,
         archive::Archive,
-        clean, code_and_text, eventually,
+        clean_environment, code_and_text, eventually,
         pages::commands,
         shell,
         users::{as_service, unprivileged},
@@ -14,11 +16,12 @@ use crate::{
 use rustix::process::Signal;
 use std::{fs, os::unix::fs::chown, process::Command};
 
+/// A command prefix that runs the rest of the line as the unprivileged owner.
 const AS_OWNER: &str = "setpriv --reuid 61234 --regid 61234 --clear-groups";
 const SERVE: &str = "./ios serve --config ios.toml --data n0 --init";
 
-/// A cluster of one member that does not run. Its directory belongs to the owner, and has the program as `./ios`.
-fn site() -> Cluster {
+/// Prepares a cluster of one stopped member. Its directory belongs to the owner, and contains the binary as `./ios`.
+fn unprivileged_cluster() -> Cluster {
     require_root();
     tool("setpriv");
     unprivileged(1).0
@@ -26,7 +29,7 @@ fn site() -> Cluster {
 
 fn sh(cluster: &Cluster, line: &str) -> Command {
     let mut command = Command::new("sh");
-    clean(&mut command);
+    clean_environment(&mut command);
     command.args(["-ec", line]).current_dir(cluster.root.path());
     command
 }
@@ -39,13 +42,13 @@ fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_rejected(cluster: &Cluster, line: &str, why: &str) -> String {
+fn assert_rejected(cluster: &Cluster, line: &str, expected_message: &str) -> String {
     let (code, text) = code_and_text(&mut sh(cluster, &format!("timeout -s KILL 20 {line}")));
-    assert!(code != 0 && text.contains(why), "{line}: exit {code} without {why:?}: {text}");
+    assert!(code != 0 && text.contains(expected_message), "{line}: exit {code} without {expected_message:?}: {text}");
     text
 }
 
-/// Starts a member, and waits until it has taken a write.
+/// Starts a member, and waits until it has accepted a write, which increments the key `starts`.
 #[track_caller]
 fn start(cluster: &Cluster, line: &str) -> Process {
     let member = Process::start(&mut sh(cluster, &format!("exec {line} 2>member.log")));
@@ -71,10 +74,10 @@ fn root_owned_files(cluster: &Cluster) -> String {
 fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     require_root();
     tool("setpriv");
-    let (cluster, program) = unprivileged(2);
+    let (cluster, binary) = unprivileged(2);
     let as_root = |line: &str| {
-        let mut command = Command::new(&program);
-        clean(&mut command);
+        let mut command = Command::new(&binary);
+        clean_environment(&mut command);
         code_and_text(command.args(line.split(' ')).args(["--config", "ios.toml"]).current_dir(cluster.root.path()))
     };
     let start = |id: u8| {
@@ -113,10 +116,10 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
 #[test]
 fn error_reports_a_root_owned_file_and_the_repair_command() {
     require_root();
-    let (cluster, program) = unprivileged(1);
+    let (cluster, binary) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
     chown(cluster.disk(0).join("identity"), Some(0), Some(0)).unwrap();
-    let (_, text) = code_and_text(&mut as_service(&program, &serve));
+    let (_, text) = code_and_text(&mut as_service(&binary, &serve));
     assert!(text.contains("identity belongs to user root") && text.contains("runs as user 61234"), "{text}");
     assert!(shell(text.lines().last().unwrap()).wait_for_success(), "{text}");
     assert_eq!(root_owned_files(&cluster), "");
@@ -124,7 +127,7 @@ fn error_reports_a_root_owned_file_and_the_repair_command() {
 
 #[test]
 fn root_and_the_owner_take_turns_to_run_a_member() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     for serve in [SERVE, &as_etcd(&cluster)] {
         run(&cluster, "rm -r n0/*");
         for user in ["", AS_OWNER, ""] {
@@ -140,8 +143,8 @@ fn root_and_the_owner_take_turns_to_run_a_member() {
 }
 
 #[test]
-fn a_member_of_root_survives_a_chown_and_hands_over_only_new_files() {
-    let cluster = site();
+fn a_member_run_by_root_survives_a_chown_and_hands_over_only_new_files() {
+    let cluster = unprivileged_cluster();
     for (chown, serve) in [("chown -R", SERVE), ("chown", SERVE), ("chown", &as_etcd(&cluster))] {
         run(&cluster, "rm -r n0; mkdir n0");
         let member = start(&cluster, serve);
@@ -159,13 +162,14 @@ fn a_member_of_root_survives_a_chown_and_hands_over_only_new_files() {
     }
 }
 
-/// Commands that plant something at a path, and what root says about it.
+/// Commands that create a link or a special file at a path, each with the error that `ios` must then report as root.
 const TRAPS: [(&str, &str); 4] = [
     ("ln -s $PWD/vault/secret", "is a symbolic link"),
     ("ln -s $PWD/vault/missing", "is a symbolic link"),
     ("ln vault/secret", "is a hard link"),
     ("mkfifo", "is a special file"),
 ];
+/// Creates a directory and a file that only root may access. They are the targets of the links in [`TRAPS`].
 const MAKE_VAULT: &str = "mkdir -m 700 vault; echo precious > vault/secret";
 
 fn assert_vault_is_untouched(cluster: &Cluster) {
@@ -174,19 +178,20 @@ fn assert_vault_is_untouched(cluster: &Cluster) {
 
 #[test]
 fn root_opens_nothing_that_the_owner_has_placed_in_a_data_directory() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     drop(start(&cluster, &format!("{AS_OWNER} {SERVE}")));
     run(&cluster, &format!("{MAKE_VAULT}; mv n0 intact"));
-    let of_disk =
+    let inner_names =
         "identity genesis metadata metadata.copy space events log snap log/00000001.seg snap/000000000009.snap";
-    let around = "member member/LOCK member/ios member/ios.next member/snap member/wal".split(' ').map(str::to_owned);
-    for name in around.chain(of_disk.split(' ').map(|name| format!("member/ios/{name}"))) {
-        for (create, why) in TRAPS {
+    let outer_names =
+        "member member/LOCK member/ios member/ios.next member/snap member/wal".split(' ').map(str::to_owned);
+    for name in outer_names.chain(inner_names.split(' ').map(|name| format!("member/ios/{name}"))) {
+        for (create, expected_message) in TRAPS {
             run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {create} n0/{name}"));
             for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0"] {
-                assert_rejected(&cluster, line, why);
+                assert_rejected(&cluster, line, expected_message);
             }
-            // This may stop earlier, because the directory has data.
+            // The message is not checked, because `ios init` may fail earlier on finding data in the directory.
             assert_rejected(&cluster, "./ios init --data n0", "");
         }
     }
@@ -207,7 +212,7 @@ fn root_opens_nothing_that_the_owner_has_placed_in_a_data_directory() {
 /// An `emptyDir` of Kubernetes has the mode 777, and OpenShift puts its users into root's group.
 #[test]
 fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     run(&cluster, MAKE_VAULT);
     for mode in [777, 775] {
         run(
@@ -221,23 +226,23 @@ fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
 
 #[test]
 fn root_follows_no_link_that_is_created_while_its_member_runs() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     let _member = start(&cluster, SERVE);
     run(&cluster, &format!("{MAKE_VAULT}; rmdir n0/member/ios/snap; ln -s $PWD/vault n0/member/ios/snap"));
-    // A backup needs a new file.
+    // A backup makes the member create a new file in `snap`.
     let mut backup = Process::start(&mut sh(&cluster, "exec ./ios backup a.backup --config ios.toml --timeout 60s"));
     eventually("the doctor reports the refusal", || {
         code_and_text(&mut cluster.command(&["doctor"])).1.contains("link")
     });
     run(&cluster, "mkdir new; for n in $(seq -f %012g 0 99); do ln vault/secret new/$n.snap; done");
     run(&cluster, "rm n0/member/ios/snap; mv new n0/member/ios/snap");
-    assert_eq!(backup.end().0, Some(0));
+    assert_eq!(backup.wait_for_exit().0, Some(0));
     assert_vault_is_untouched(&cluster);
 }
 
 #[test]
 fn the_owner_can_start_after_root_was_killed_at_any_handover() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     tool("strace");
     for call in 1.. {
         let strace = format!("strace -f -o /dev/null -e trace=fchown -e inject=fchown:signal=KILL:when={call}");
@@ -252,7 +257,7 @@ fn the_owner_can_start_after_root_was_killed_at_any_handover() {
 
 #[test]
 fn root_without_capabilities_keeps_its_files_and_says_so() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     run(&cluster, "chmod 777 . n0");
     for dropped in ["-chown", "-dac_override", "-all"] {
         let limited = format!("setpriv --bounding-set {dropped} --inh-caps -all");
@@ -266,7 +271,7 @@ fn root_without_capabilities_keeps_its_files_and_says_so() {
 
 #[test]
 fn root_hands_over_an_archive_but_no_other_backup() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     let _member = start(&cluster, &format!("{AS_OWNER} {SERVE}"));
     run(&cluster, &format!("{AS_OWNER} mkdir archive; ./ios backup a.backup --config ios.toml"));
     drop(Archive { target: "archive".into(), variables: Vec::new() }.follow(&cluster, ""));
@@ -276,7 +281,7 @@ fn root_hands_over_an_archive_but_no_other_backup() {
 
 #[test]
 fn root_opens_nothing_that_the_owner_has_placed_among_backups_and_certificates() {
-    let cluster = site();
+    let cluster = unprivileged_cluster();
     let _member = start(&cluster, &format!("{AS_OWNER} {SERVE}"));
     run(
         &cluster,
@@ -289,9 +294,9 @@ fn root_opens_nothing_that_the_owner_has_placed_among_backups_and_certificates()
         ("tls/authority/issued", "./ios tls renew"),
         ("tls/authority", "./ios tls renew"),
     ] {
-        for (create, why) in TRAPS {
+        for (create, expected_message) in TRAPS {
             run(&cluster, &format!("rm -rf {name}; {create} {name}"));
-            assert_rejected(&cluster, line, why);
+            assert_rejected(&cluster, line, expected_message);
         }
     }
     assert_vault_is_untouched(&cluster);

@@ -133,7 +133,7 @@ fn each_alert_fires_only_while_its_condition_holds() {
 #[test]
 fn promtool_accepts_metrics_and_rules() {
     let page = tempfile::NamedTempFile::new().unwrap();
-    // etcd has given these gauges the names of counters.
+    // These gauges have etcd's names, which end in `_total`. `promtool` allows that suffix only for counters.
     let gauges = ["mvcc_keys", "watcher", "watch_stream", "pending_events"];
     let rename = |text: String, name: &&str| text.replace(&format!("{name}_total"), name);
     fs::write(&page, gauges.iter().fold(complete_metrics(), rename)).unwrap();
@@ -153,18 +153,18 @@ fn etcd_compatible_series_exist_in_etcd() {
     }
     let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
     // Use HTTP/1.0 to avoid chunked encoding, which could split a line.
-    let [ours, theirs] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
+    let [ios_page, etcd_page] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
         .map(|address| exchange(address, b"GET /metrics HTTP/1.0\r\n\r\n"));
     // Skip incomparable metrics: histogram buckets differ, and by default etcd does not export call durations.
     let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
-    let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
+    let samples = ios_page.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
     let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();
     // The values of labels with an id or a version differ.
     let is_known = |series: &str| match series.split_once('=') {
         Some((start, _)) if start.ends_with("_id") || start.ends_with("_version") => {
-            theirs.contains(&format!("\n{start}="))
+            etcd_page.contains(&format!("\n{start}="))
         }
-        _ => theirs.contains(&format!("\n{series} ")),
+        _ => etcd_page.contains(&format!("\n{series} ")),
     };
     let unknown: Vec<_> = series.iter().filter(|series| !is_known(series)).collect();
     assert!(unknown.is_empty() && series.len() > 20, "{unknown:?} of {series:?}");

@@ -2,7 +2,7 @@
 //! that the page shows.
 
 use crate::{
-    fixture::{IOS, clean, unique_loopback_address},
+    fixture::{IOS, clean_environment, unique_loopback_address},
     tools::tool,
 };
 use std::{fs, path::Path, process::Stdio};
@@ -48,7 +48,7 @@ fn prototype_page_transcript_matches() {
     // The page's commands need curl, so check that it is installed.
     tool("curl");
     let mut shell = tool("bash");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let dir = Path::new(IOS).parent().unwrap().display().to_string();
     let path = std::env::var("PATH").unwrap_or_default();
     shell.env("PATH", format!("{dir}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");

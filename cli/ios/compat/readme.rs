@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{
-        IOS, clean,
+        IOS, clean_environment,
         dev::Dev,
         pages::{lines, script, transcript},
     },
@@ -34,7 +34,7 @@ fn readme_transcript_matches() {
     let script = script.replace("127.0.0.1:12346", &format!("127.0.0.1:{}", dev.http_port(1)));
 
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
     shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s").env("IOS_DEV_SOCKET", dev.socket());
     let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
@@ -45,8 +45,8 @@ fn readme_transcript_matches() {
     let (before, _) = README.split_once("/ui/>").expect("the README links to the console");
     let member = before.rsplit(':').next().unwrap().parse::<u16>().unwrap() - DEFAULT_BASE_PORT;
     let console = format!("http://{}/ui/", endpoints[usize::from(member)]);
-    let answer = tool("curl").args(["--fail", &console]).output().unwrap();
-    assert!(answer.status.success(), "the console of n{member} does not answer after the transcript");
+    let response = tool("curl").args(["--fail", &console]).output().unwrap();
+    assert!(response.status.success(), "the console of n{member} does not answer after the transcript");
 
     dev.stop();
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{
-        IOS, Process, TIMEOUT, assert_success, clean, code_and_text, eventually,
+        IOS, Process, TIMEOUT, assert_success, clean_environment, code_and_text, eventually,
         pages::{lines, read},
     },
     kubernetes::{CONFIG_MAPS, EVENTS, Kubernetes},
@@ -54,7 +54,7 @@ impl Site {
         let path = search_path();
         let path = [Path::new(IOS).parent().unwrap().to_owned()].into_iter().chain(env::split_paths(&path));
         let mut shell = tool("sh");
-        clean(&mut shell);
+        clean_environment(&mut shell);
         shell.env("PATH", env::join_paths(path).unwrap()).env("no_proxy", "*").env("NO_PROXY", "*");
         shell.env("ETCDCTL_API", "3").env("ETCDCTL_DIAL_TIMEOUT", "20s").env("IOS_TIMEOUT", "20s");
         shell.args(["-ec", script]).current_dir(&self.directory);
@@ -80,12 +80,14 @@ impl Site {
     }
 
     /// Whether [`SECRET`] appears in the captured traffic, as `[peer traffic, client traffic]`.
-    fn is_secret_seen(&mut self) -> [bool; 2] {
+    fn search_capture_for_secret(&mut self) -> [bool; 2] {
         let packets = self.network.packets();
         let routes: BTreeSet<_> = packets.iter().map(|packet| (packet.from, packet.to)).collect();
         assert_eq!(routes.len(), 4 * 3, "the capture must cover every route between machines: {routes:?}");
         let with_secret = packets.iter().filter(|packet| packet.text.contains(SECRET));
-        [true, false].map(|is_peer_traffic| with_secret.clone().any(|it| (it.from.max(it.to) <= 3) == is_peer_traffic))
+        [true, false].map(|is_peer_traffic| {
+            with_secret.clone().any(|packet| (packet.from.max(packet.to) <= 3) == is_peer_traffic)
+        })
     }
 }
 
@@ -118,7 +120,7 @@ fn use_kubernetes(tls: &Path) {
     let event = json!({"metadata": {"name": "with-a-lease"}, "involvedObject": {"namespace": "default"}});
     kubernetes.expect(201, "POST", EVENTS, &event.to_string());
     eventually("the watch reports the config map", || {
-        kubernetes.watched().iter().any(|it| it["object"]["data"]["a"] == SECRET)
+        kubernetes.watched().iter().any(|event| event["object"]["data"]["a"] == SECRET)
     });
 }
 
@@ -146,7 +148,7 @@ fn documented_setup_secures_a_cluster_and_works_with_all_clients() {
     let prometheus = Prometheus::start(site.directory.path(), &lines(PAGE, "yaml").join("\n"));
     use_kubernetes(&tls);
     eventually("Prometheus scrapes all members", || prometheus.query("sum(ios_has_leader)").contains(r#","3"]"#));
-    assert_eq!(site.is_secret_seen(), [false; 2]);
+    assert_eq!(site.search_capture_for_secret(), [false; 2]);
 }
 
 /// This test is also the positive control for the packet capture: a secret that is sent in plaintext must be found.
@@ -165,7 +167,7 @@ fn plaintext_passwords_need_client_and_server_opt_in() {
         ..ClientOptions::default()
     };
     assert!(Store::with_options(ENDPOINTS, TIMEOUT / 20, options.clone()).unwrap().get("billing/a").is_err());
-    assert_eq!(site.is_secret_seen(), [false; 2]);
+    assert_eq!(site.search_capture_for_secret(), [false; 2]);
 
     let clients = format!(
         "{put} --plaintext-password; IOS_PLAINTEXT_PASSWORD=true {put}
@@ -175,5 +177,5 @@ fn plaintext_passwords_need_client_and_server_opt_in() {
     assert_eq!(site.run(&clients), format!("OK\nOK\n{SECRET}\n{SECRET}"));
     iosdb_client::allow_plaintext_passwords();
     use_rust_clients(options, None);
-    assert_eq!(site.is_secret_seen(), [true; 2]);
+    assert_eq!(site.search_capture_for_secret(), [true; 2]);
 }

@@ -2,8 +2,8 @@
 
 use crate::{
     fixture::{
-        Cluster, Process, clean,
-        doctor::{SLOW_ELECTIONS, diagnostics, send_request, slowest_phase},
+        Cluster, Process, clean_environment,
+        doctor::{SLOW_ELECTIONS, diagnostics, run_with_json_output, slowest_phase},
         eventually,
         http::get,
     },
@@ -53,7 +53,7 @@ fn starting_member_is_live_but_not_ready() {
     // closing its stdin.
     let serve = cluster.command(&["serve", "--until-eof"]);
     let mut strace = tool("strace");
-    clean(&mut strace);
+    clean_environment(&mut strace);
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
     strace.arg(cluster.disk(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
     strace
@@ -73,7 +73,7 @@ fn starting_member_is_live_but_not_ready() {
     eventually("the member is ready", || get(http, "/readyz").0 == 200);
     query_report(client, Nanos::secs(20)).unwrap();
     drop(member.0.stdin.take());
-    assert_eq!(member.end().0, Some(0));
+    assert_eq!(member.wait_for_exit().0, Some(0));
 }
 
 /// Uses `strace` to slow down the syncs of a running member.
@@ -99,7 +99,7 @@ impl Drop for SlowDisk {
 
 #[test]
 fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
-    // The threshold is a generous 500 ms, because the machine's real disk may be slow for a moment.
+    // The threshold is a generous 500 ms, because the machine's real disk may be slow briefly.
     let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
     cluster.leader();
     cluster.ios(&["put", "a", "0"]);
@@ -113,8 +113,8 @@ fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
         diagnostic["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes")
     };
     eventually("the doctor finds the disk slow", || {
-        let (found, code) = send_request(&cluster, &["doctor"]);
-        code == 8 && found.iter().any(reports_slow_disk)
+        let (reported, code) = run_with_json_output(&cluster, &["doctor"]);
+        code == 8 && reported.iter().any(reports_slow_disk)
     });
     drop(disk);
 }
@@ -133,9 +133,9 @@ fn doctor_finds_a_wrong_clock() {
             (0..3).all(|id| cluster.status(id).and_then(|status| status.leader).is_some_and(|leader| leader.0 == 0))
         });
     }
-    let found = diagnostics(&cluster);
-    assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
-    // The other two clocks outvote that of the leader.
+    let reported = diagnostics(&cluster);
+    assert!(matches!(&reported[..], [(Some(1), message)] if message.contains("its clock is")), "{reported:?}");
+    // Timestamps use the median of the voters' clocks, so the two correct clocks outvote the leader's wrong one.
     cluster.ios(&["transfer", "--to", "1"]);
     cluster.ios(&["put", "k", "1"]);
     eventually("the change is in the past", || {

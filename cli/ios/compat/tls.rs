@@ -140,9 +140,9 @@ fn invalid_certificates_are_rejected() {
     member.issue("expired", "ca", P256, -1, "");
     member.self_sign("outsider", P256);
     member.start("good", "ca.crt good.crt only-server.crt expired.crt");
-    // A poll during the start may have timed out in its handshake.
-    let before = member.metric("ios_tls_handshake_failures_total");
-    for (client, why) in [
+    // The counter may be above zero already, because a poll during startup may have timed out in its handshake.
+    let failures_before = member.metric("ios_tls_handshake_failures_total");
+    for (client, reason) in [
         ("forged", "has X.509 version 1"),
         ("by-a-client", "has X.509 version 1"),
         ("only-server", "lacks the extended key usage clientAuth"),
@@ -150,9 +150,9 @@ fn invalid_certificates_are_rejected() {
         ("outsider", "belongs to an authority"),
     ] {
         assert_eq!(member.accepts_client(client), [false; 2], "{client}");
-        member.wait_for_log(why);
+        member.wait_for_log(reason);
     }
-    assert_eq!(member.metric("ios_tls_handshake_failures_total") - before, 10.0);
+    assert_eq!(member.metric("ios_tls_handshake_failures_total") - failures_before, 10.0);
     let log = member.0.log(0);
     member.run(log.split_once("To issue a valid one: ").unwrap().1.split_once('"').unwrap().0);
     assert_eq!(member.accepts_client("new"), [true; 2], "the command in the log issues a valid certificate");
@@ -188,13 +188,14 @@ fn expensive_handshakes_are_spread_over_many_iterations_of_the_event_loop() {
             + "[tls]\ncertificate = 'p521.crt'\nkey = 'p521.key'\nclients = 'prefer'\n\
                peer_certificate = 'p521.crt'\npeer_key = 'p521.key'\npeer_ca = 'ca.crt'\n"
     });
-    member.0.launch(0, "", &["--log", "info,steps=trace"]);
+    member.0.start_member_with_options(0, "", &["--log", "info,steps=trace"]);
     member.0.leader();
     let mut client = client_config(&root.join("ca.crt"), None, b"").unwrap();
     client.alpn_protocols.clear();
     let client = Arc::new(client);
     for address in [member.0.client_address(0), member.0.peer_address(0)] {
-        // The member finds all handshakes waiting when it continues.
+        // The member is paused while the clients connect, so that it finds all handshakes waiting at once when it
+        // resumes.
         member.0.signal(0, Signal::STOP);
         let earlier_lines = member.0.log(0).lines().count();
         let mut sockets: Vec<_> = (0..HANDSHAKES).map(|_| connect(address)).collect();

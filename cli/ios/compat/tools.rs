@@ -27,7 +27,8 @@ pub fn tool(name: &str) -> Command {
     command
 }
 
-/// Runs `probe`, which checks that a library is installed, and returns its output. Panics if it fails.
+/// Runs a command that must succeed, and returns its output. The panic message names the install script, because the
+/// command often just checks that a library is installed.
 pub fn require(probe: &mut Command) -> String {
     let output = probe.output().unwrap();
     assert!(output.status.success(), "{probe:?} fails. {INSTALL_HINT}\n{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,5 @@
-//! Clients whose endpoints include a healthy quorum are served, whatever keeps the third member from serving.
+//! Checks that clients are served as long as their endpoints include a healthy quorum, whatever keeps the third member
+//! from serving.
 
 use crate::{
     etcdctl::{etcdctl_at, output_of},
@@ -12,24 +13,24 @@ use std::{
     time::Duration,
 };
 
-/// Each client picks its first endpoint at random, so at least one of these calls almost surely reaches the member.
+/// Each client picks its first endpoint at random, so at least one of this many calls almost surely reaches the victim.
 const CALLS: usize = 8;
 /// Over this link, the backlog of [`write_backlog`] takes three minutes.
-const THIN_LINK: LinkConditions = LinkConditions {
+const SLOW_LINK: LinkConditions = LinkConditions {
     delivery: Delivery::Pass,
     delay: iosdb_core::Nanos::ZERO,
     jitter: iosdb_core::Nanos::ZERO,
     bytes_per_second: Some(20_000),
 };
 
-/// A cluster of three, in which the member `victim` is a follower.
-struct Trial {
+/// A cluster of three members. `victim` is the follower that the test makes unavailable.
+struct ClusterWithVictim {
     cluster: Cluster,
     relay: Relay,
     victim: u8,
 }
 
-impl Trial {
+impl ClusterWithVictim {
     fn start() -> Self {
         let (cluster, relay) = Cluster::start_with_relay(3, "");
         cluster.ios(&["put", "first", "write"]);
@@ -64,10 +65,10 @@ impl Trial {
         eventually("the member is not ready", || http::get(address, "/readyz").0 == 503);
     }
 
-    fn restart_victim_behind_thin_link(&mut self) {
+    fn restart_victim_behind_slow_link(&mut self) {
         self.cluster.kill(self.victim);
         self.write_backlog();
-        self.set_links_of_victim(THIN_LINK);
+        self.set_links_of_victim(SLOW_LINK);
         self.cluster.start_member(self.victim);
     }
 
@@ -86,10 +87,11 @@ impl Trial {
         });
     }
 
-    /// Checks that every call succeeds although the member is not ready, and that an operator can still query it.
+    /// Checks that every call succeeds although the victim is not ready, and that an operator can still query the
+    /// victim.
     fn check_clients_are_served(&self) {
         self.await_unready_victim();
-        // With the member first among two endpoints, a client is more likely to try it.
+        // With the victim as the first of only two endpoints, a client is more likely to try it.
         let members = [self.victim, (self.victim + 1) % 3];
         let native_endpoint = self.cluster.client_address(self.victim).to_string();
         thread::scope(|scope| {
@@ -101,7 +103,7 @@ impl Trial {
                 });
             }
             for arguments in [&["put", "k", "v"][..], &["get", "first"]] {
-                // The native client learns the other members from this one.
+                // The native client gets only the victim's address, and learns the other members from the victim.
                 let mut command = Command::new(crate::fixture::IOS);
                 assert_success(&command.args(arguments).args(["--endpoints", &native_endpoint]).output().unwrap());
             }
@@ -110,7 +112,7 @@ impl Trial {
         assert_eq!(http::get(self.cluster.http_address(self.victim), "/readyz").0, 503, "the member has recovered");
     }
 
-    /// Checks that new watchers see a write that the member does not have.
+    /// Checks that new watchers see a write that the victim does not have.
     fn check_watchers_are_served(&self) {
         self.cluster.ios(&["put", "watched", "value"]);
         let members = [self.victim, (self.victim + 1) % 3];
@@ -126,28 +128,28 @@ impl Trial {
 
 #[test]
 fn clients_avoid_a_member_that_catches_up_after_a_restart() {
-    let mut trial = Trial::start();
-    trial.restart_victim_behind_thin_link();
-    trial.check_clients_are_served();
-    trial.check_watchers_are_served();
+    let mut setup = ClusterWithVictim::start();
+    setup.restart_victim_behind_slow_link();
+    setup.check_clients_are_served();
+    setup.check_watchers_are_served();
 }
 
 #[test]
 fn clients_avoid_a_member_that_falls_behind() {
-    let trial = Trial::start();
-    trial.set_links_of_victim(THIN_LINK);
-    trial.write_backlog();
-    trial.await_victim_that_knows_its_lag();
-    trial.check_watchers_are_served();
-    trial.await_far_behind_victim();
-    trial.check_clients_are_served();
+    let setup = ClusterWithVictim::start();
+    setup.set_links_of_victim(SLOW_LINK);
+    setup.write_backlog();
+    setup.await_victim_that_knows_its_lag();
+    setup.check_watchers_are_served();
+    setup.await_far_behind_victim();
+    setup.check_clients_are_served();
 }
 
 #[test]
 fn clients_avoid_a_member_that_is_cut_off_but_operators_can_back_it_up() {
-    let trial = Trial::start();
-    trial.set_links_of_victim(LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
-    trial.check_clients_are_served();
-    let file = trial.cluster.root.path().join("survivor.db");
-    assert_success(&trial.etcdctl(&[trial.victim], &["snapshot", "save"]).arg(file).output().unwrap());
+    let setup = ClusterWithVictim::start();
+    setup.set_links_of_victim(LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
+    setup.check_clients_are_served();
+    let file = setup.cluster.root.path().join("survivor.db");
+    assert_success(&setup.etcdctl(&[setup.victim], &["snapshot", "save"]).arg(file).output().unwrap());
 }

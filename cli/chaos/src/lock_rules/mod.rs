@@ -39,7 +39,7 @@ pub struct LeaseUse {
     pub ttl: Nanos,
     /// When the last successful refresh was sent. The lease must stay valid for a full TTL from then on.
     pub refresh_sent_at: Time,
-    /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
+    /// When the reply to the last refresh arrived. `None` if a refresh with an unknown outcome may still take effect.
     pub refresh_replied_at: Option<Time>,
     /// When the client requested the revocation.
     pub revoked_at: Option<Time>,
@@ -52,7 +52,7 @@ pub struct LeaseUse {
 pub struct LockAndLeaseRecords {
     pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
-    /// The number of writes that were refused because their writer had already released the lock.
+    /// The number of writes that were rejected because their writer had already released the lock.
     pub rejected_writes: u64,
 }
 
@@ -73,7 +73,7 @@ pub struct FaultWindow {
     pub is_clock_fault: bool,
 }
 
-/// Counts of lock holds, refused writes and leases, for the report.
+/// Counts of lock holds, rejected writes and leases, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockAndLeaseCounts {
     /// How many times a client got the lock.
@@ -149,8 +149,9 @@ impl LockAndLeaseRecords {
             let Some(last_refresh) = lease.refresh_replied_at else { continue };
             let overlapping =
                 fault_windows.iter().filter(|fault| fault.from < deletion_seen_at && fault.until > last_refresh);
-            let latest_end = overlapping
-                .fold(last_refresh + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
+            let latest_end = overlapping.fold(last_refresh + lease.ttl + EXPIRY_DELAY_MAX, |deadline, fault| {
+                deadline + fault.until.since(fault.from)
+            });
             if deletion_seen_at > latest_end {
                 return Err(format!("the lease of {name} ended {} too late", deletion_seen_at.since(latest_end)));
             }

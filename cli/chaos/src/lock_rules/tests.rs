@@ -39,8 +39,8 @@ fn write_with_stale_fencing_token_is_detected() {
     ];
     assert_eq!(check_tokens(&changes), Ok(()));
     changes.push(put(7, 4, "guarded", "2"));
-    let why = check_tokens(&changes).unwrap_err();
-    assert_eq!(why, "a write with the token 2 took effect at revision 7, when the client with token 3 held the lock");
+    let error = check_tokens(&changes).unwrap_err();
+    assert_eq!(error, "a write with the token 2 took effect at revision 7, when the client with token 3 held the lock");
     changes[5] = delete(7, "lock/b");
     changes.push(put(8, 4, "guarded", "3"));
     assert!(check_tokens(&changes).unwrap_err().contains("when nobody held"));

@@ -47,9 +47,9 @@ pub struct Report {
     /// The injected faults in order.
     pub injections: Vec<FaultRecord>,
     pub counts: OutcomeCounts,
-    /// The length and the end of the longest period in which no request that needs a quorum was answered.
+    /// The duration and the end of the longest period in which no request that needs a quorum got a response.
     pub longest_gap: (Nanos, Time),
-    /// The longest time from the end of a fault until clients were answered again.
+    /// The longest time from the end of a fault until clients got responses again.
     pub longest_recovery: Nanos,
     /// The number of keys that were put once and checked at the end.
     pub write_once_keys: usize,
@@ -78,7 +78,9 @@ pub fn check_history(history: &History) -> Result<String, String> {
     match check(history) {
         Verdict::Ok { layer, .. } => Ok(format!("{operations} operations are linearizable, by {layer}")),
         Verdict::Illegal(illegal) => Err(format!("the history is not linearizable: {}", illegal.describe(history))),
-        Verdict::Unknown { why } => Err(format!("it cannot be decided whether the history is linearizable: {why}")),
+        Verdict::Unknown { reason } => {
+            Err(format!("it cannot be decided whether the history is linearizable: {reason}"))
+        }
     }
 }
 
@@ -116,7 +118,7 @@ impl Report {
         self.injections.iter().filter(|injection| !matches!(injection.outcome, FaultOutcome::Skipped(_))).count()
     }
 
-    /// The likely cause of the longest gap between answers: the last fault that began before that gap ended.
+    /// The likely cause of the longest gap between responses: the last fault that began before that gap ended.
     fn gap_cause(&self) -> Option<Fault> {
         let gap_end = self.longest_gap.1;
         self.injections.iter().rfind(|injection| injection.began_at <= gap_end).map(|injection| injection.fault)
@@ -155,8 +157,8 @@ impl Report {
         text += &match &self.verdict {
             RunVerdict::Ok => "verdict: ok\n".to_owned(),
             RunVerdict::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
-            RunVerdict::Incomplete(why) => format!("verdict: faults without effect: {why}\n"),
-            RunVerdict::Violation(why) => format!("verdict: VIOLATION: {why}\n"),
+            RunVerdict::Incomplete(reason) => format!("verdict: faults without effect: {reason}\n"),
+            RunVerdict::Violation(reason) => format!("verdict: VIOLATION: {reason}\n"),
         };
         if let Some(saved_in) = &self.saved_in {
             text += &format!("directories, logs and history.jsonl are in {}\n", saved_in.display());
@@ -169,11 +171,11 @@ impl Report {
             let FaultSummary { tried, took_effect, last_outcome } = self.summarize(*fault);
             json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last_outcome})
         };
-        let (verdict, why) = match &self.verdict {
+        let (verdict, reason) = match &self.verdict {
             RunVerdict::Ok => ("ok", None),
             RunVerdict::Stopped => ("stopped", None),
-            RunVerdict::Incomplete(why) => ("toothless", Some(why)),
-            RunVerdict::Violation(why) => ("violation", Some(why)),
+            RunVerdict::Incomplete(reason) => ("toothless", Some(reason)),
+            RunVerdict::Violation(reason) => ("violation", Some(reason)),
         };
         json!({
             "seed": self.seed,
@@ -196,14 +198,14 @@ impl Report {
             "judged": self.linearizability,
             "soak": self.soak.as_ref().map(Summary::to_json),
             "verdict": verdict,
-            "why": why,
+            "why": reason,
             "kept_in": self.saved_in,
         })
     }
 }
 
-pub fn format_seconds(span: Nanos) -> String {
-    format!("{:.1} s", span.0 as f64 / 1e9)
+pub fn format_seconds(duration: Nanos) -> String {
+    format!("{:.1} s", duration.0 as f64 / 1e9)
 }
 
 #[cfg(test)]

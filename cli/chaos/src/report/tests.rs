@@ -72,6 +72,6 @@ fn a_lost_acknowledged_write_is_a_violation() {
     assert_eq!(check_history(&history), Ok("1 operations are linearizable, by revision".to_owned()));
     let get = history.invoke(3, 1, vec![StoreCommand::Get { key: "k".into() }]);
     history.end(4, get, Outcome::Done { revision: Some(1), answers: vec![CommandReply::Missing] });
-    let why = check_history(&history).unwrap_err();
-    assert!(why.starts_with("the history is not linearizable: ") && why.contains("process 1 asks"), "{why}");
+    let error = check_history(&history).unwrap_err();
+    assert!(error.starts_with("the history is not linearizable: ") && error.contains("process 1 asks"), "{error}");
 }

@@ -39,8 +39,8 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     let history: History = text.parse().unwrap();
     assert!(check(&history).is_ok() && history.operations().len() as u64 >= done);
     let first_write = history.operations().iter().position(|operation| {
-        let Outcome::Done { answers, .. } = &operation.outcome else { return false };
-        answers.iter().any(|answer| matches!(answer, iosdb_checker::history::CommandReply::Written { .. }))
+        let Outcome::Done { answers: replies, .. } = &operation.outcome else { return false };
+        replies.iter().any(|reply| matches!(reply, iosdb_checker::history::CommandReply::Written { .. }))
     });
     let id_field = format!("\"id\":{},", first_write.expect("at least one write succeeded"));
     let falsify = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id_field) {

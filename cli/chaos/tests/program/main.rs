@@ -1,4 +1,4 @@
-//! End-to-end tests of the program `ios-chaos`, and the search for costly requests.
+//! End-to-end tests of the `ios-chaos` binary, and the search for costly requests.
 
 mod costly;
 mod faults;

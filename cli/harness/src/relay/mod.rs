@@ -40,8 +40,8 @@ const QUEUE_MAX: usize = 64;
 const RECEIVE_BUFFER_SIZE: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
 const CATCH_UP_MAX: Nanos = Nanos::millis(2);
-/// Timeout for connecting to a member. It rarely expires, because the kernel answers at once: it refuses the
-/// connection if the member is down, and accepts it if the member is paused.
+/// Timeout for connecting to a member. It rarely expires, because the kernel responds at once: the connection is
+/// refused if the member is down, and accepted if the member is paused.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a link does with the bytes it receives.
@@ -194,9 +194,10 @@ impl Link {
 /// The proxies of all pairs of members.
 #[derive(Debug)]
 pub struct Relay {
-    /// By the higher and the lower id.
+    /// The proxy of each pair. The key is the higher id, followed by the lower id.
     pairs: BTreeMap<(u8, u8), Arc<PairProxy>>,
-    /// The listening addresses: one for each dialer and listener in the order of their ids, or one for all.
+    /// The listening addresses. After `start`, there is one for each entry of `routes`, in that order. After
+    /// `intercept`, there is a single one for all members.
     addresses: Vec<SocketAddr>,
     is_stopped: Arc<AtomicBool>,
 }
@@ -204,7 +205,7 @@ pub struct Relay {
 /// The proxy for two members.
 #[derive(Debug)]
 struct PairProxy {
-    /// From the member with the higher id to the other one, and back.
+    /// The link from the member with the higher id to the other member, followed by the link in the opposite direction.
     links: [Arc<Link>; 2],
     connections: Mutex<Vec<Arc<RelayedConnection>>>,
     reset_count: AtomicU64,
@@ -226,8 +227,8 @@ impl Relay {
         Ok(relay)
     }
 
-    /// Starts a transparent proxy for members that have a host each and the same port. They dial each other's real
-    /// addresses, and the routes of this host must deliver those connections locally.
+    /// Starts a transparent proxy for members that each have their own host and use the same port. They dial each
+    /// other's real addresses, and the routes of this host must deliver those connections locally.
     #[cfg(target_os = "linux")]
     pub fn intercept(members: &[SocketAddr], seed: u64) -> io::Result<Self> {
         let mut relay = Self::new(members.len() as u8, seed);
@@ -281,6 +282,7 @@ impl Relay {
         self.addresses[self.routes().range(..(dialer, listener)).count()]
     }
 
+    /// All ordered pairs of members, as (dialer, listener).
     fn routes(&self) -> BTreeSet<(u8, u8)> {
         self.pairs.keys().flat_map(|&(higher, lower)| [(higher, lower), (lower, higher)]).collect()
     }
@@ -306,8 +308,8 @@ impl Relay {
     }
 
     /// Closes the connections between two members.
-    pub fn reset(&self, a: u8, b: u8) {
-        let pair = self.pair(a, b);
+    pub fn reset(&self, first: u8, second: u8) {
+        let pair = self.pair(first, second);
         pair.connections().drain(..).for_each(|connection| {
             connection.close();
             pair.reset_count.fetch_add(1, Ordering::Relaxed);
@@ -329,15 +331,15 @@ impl Relay {
         self.pairs.values().flat_map(|pair| &pair.links)
     }
 
-    fn pair(&self, a: u8, b: u8) -> &PairProxy {
-        &self.pairs[&(a.max(b), a.min(b))]
+    fn pair(&self, first: u8, second: u8) -> &PairProxy {
+        &self.pairs[&(first.max(second), first.min(second))]
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
         self.is_stopped.store(true, Ordering::Release);
-        // Wakes the accepting threads. An error means that the thread has already ended.
+        // Connect to each listener to wake its accepting thread. An error means that the thread has already exited.
         self.addresses.iter().for_each(|address| drop(TcpStream::connect_timeout(address, CONNECT_TIMEOUT)));
         for pair in self.pairs.values() {
             pair.connections().drain(..).for_each(|connection| connection.close());
@@ -351,7 +353,8 @@ impl PairProxy {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts forwarding bytes in both directions, until one end closes. The first end is that of the higher id.
+    /// Starts forwarding bytes in both directions, until one end closes. The first end belongs to the member with the
+    /// higher id.
     fn forward(&self, ends: [TcpStream; 2]) -> io::Result<()> {
         for end in &ends {
             end.set_nodelay(true)?;

@@ -1,10 +1,11 @@
-//! What SeaweedFS cannot show: the sources of credentials, the host names of AWS, and the rules that only AWS enforces.
-//! One stand-in plays all services, and is the proxy by which their names lead to it. It checks no signature.
+//! Tests what SeaweedFS cannot cover: the sources of credentials, the host names of AWS, and the rules that only AWS
+//! enforces. One fake server plays all AWS services. It is also the HTTPS proxy, so that requests for the host names of
+//! AWS reach it. It does not check signatures.
 
 use crate::fixture::{
     Cluster,
     archive::Archive,
-    backups::{blank, noise},
+    backups::{incompressible_bytes, unformatted_cluster},
     certificates::write_certificates,
     code_and_text,
 };
@@ -22,14 +23,14 @@ use std::{
 };
 
 const NEVER: &str = "2099-01-01T00:00:00Z";
-/// The exit code and the error of a listing that has succeeded.
+/// The exit code and the error message if the listing succeeds and finds the bucket empty.
 const EMPTY: (i32, &str) = (2, "holds no archive");
 
 struct Request {
     method: String,
     /// Begins with `https://` if the request came through the proxy.
     url: String,
-    /// In lower case.
+    /// The request line and the headers, in lower case.
     headers: String,
     body: Vec<u8>,
 }
@@ -39,7 +40,7 @@ struct State {
     /// The URL of each request to S3.
     requests: Vec<String>,
     objects: BTreeMap<String, Vec<u8>>,
-    /// How many keys the agent of the container has issued.
+    /// How many keys the container's credential agent has issued.
     issued: usize,
     expiry: &'static str,
     /// The agent fails after it has issued this many keys.
@@ -118,7 +119,7 @@ impl State {
     }
 }
 
-/// Answers one request. Returns false if that was the request for a tunnel.
+/// Responds to one request. Returns false if that was a `CONNECT` request, so that the connection is now a tunnel.
 fn serve(stream: &mut (impl Read + Write), scheme: &str, state: &Mutex<State>) -> io::Result<bool> {
     let mut reader = BufReader::new(&mut *stream);
     let mut head = String::new();
@@ -171,7 +172,7 @@ s3 =
 struct Aws {
     url: String,
     state: Arc<Mutex<State>>,
-    /// Its directory is the home and the working directory of all commands.
+    /// Its root directory is the home directory and the working directory of all commands.
     machine: Cluster,
 }
 
@@ -215,22 +216,24 @@ impl Aws {
         aws
     }
 
-    /// Runs `ios` on an instance, with the words `NAME=VALUE` of `variables`. In them, `URL` stands for the stand-in.
-    /// Returns the URLs of its requests to S3.
+    /// Runs `ios` as if on an EC2 instance, and asserts its exit code and a part of its output. `variables` holds
+    /// environment variables as `NAME=VALUE`, separated by spaces. A value that starts with `URL` refers to the fake
+    /// server. Returns the URLs of the command's requests to S3.
     #[track_caller]
-    fn run(&self, line: &str, variables: &str, (exit, part): (i32, &str)) -> Vec<String> {
+    fn run(&self, line: &str, variables: &str, (expected_code, expected_text): (i32, &str)) -> Vec<String> {
         let home = self.machine.root.path().display();
         // Nothing listens at the proxy for plain HTTP.
-        let usual =
+        let defaults =
             "https_proxy=URL http_proxy=http://127.0.0.1:1 AWS_CA_BUNDLE=ca AWS_EC2_METADATA_SERVICE_ENDPOINT=URL/";
-        let all = format!("HOME={home} {usual} {variables}").replace("=URL", &format!("={}", self.url));
+        let assignments = format!("HOME={home} {defaults} {variables}").replace("=URL", &format!("={}", self.url));
         let inherited = std::env::vars().map(|(name, _)| name);
         let inherited = inherited.filter(|name| name.to_lowercase().ends_with("_proxy"));
         let mut command =
             Archive { target: "s3://bucket/ios".into(), variables: Vec::new() }.command(&self.machine, line);
         inherited.for_each(|name| _ = command.env_remove(name));
-        let (code, text) = code_and_text(command.envs(all.split(' ').filter_map(|it| it.split_once('='))));
-        assert!(code == exit && text.contains(part), "{variables}: exit {code}: {text}");
+        let (code, text) =
+            code_and_text(command.envs(assignments.split(' ').filter_map(|assignment| assignment.split_once('='))));
+        assert!(code == expected_code && text.contains(expected_text), "{variables}: exit {code}: {text}");
         std::mem::take(&mut self.state.lock().unwrap().requests)
     }
 
@@ -250,9 +253,9 @@ fn key_of(url: &str) -> &str {
 
 #[test]
 fn each_source_of_credentials_takes_precedence_over_the_later_ones() {
-    let aws = Aws::start(blank(1));
+    let aws = Aws::start(unformatted_cluster(1));
     let mut variables = String::new();
-    for (more, key, has_token) in [
+    for (added, key, has_token) in [
         ("AWS_ACCESS_KEY_ID=", "instance", true),
         (CONTAINER, "container1", true),
         ("AWS_SHARED_CREDENTIALS_FILE=mounted", "default", false),
@@ -264,15 +267,15 @@ fn each_source_of_credentials_takes_precedence_over_the_later_ones() {
         (VARIABLES, "variables", false),
         ("AWS_SESSION_TOKEN=t", "variables", true),
     ] {
-        variables = format!("{variables} {more}");
+        variables = format!("{variables} {added}");
         let url = aws.list(&variables, EMPTY).pop().unwrap();
-        assert_eq!((key_of(&url), url.contains("X-Amz-Security-Token=t&")), (key, has_token), "{more}");
+        assert_eq!((key_of(&url), url.contains("X-Amz-Security-Token=t&")), (key, has_token), "{added}");
     }
 }
 
 #[test]
 fn a_source_that_fails_is_named_and_the_role_of_the_instance_is_not_used() {
-    let aws = Aws::start(blank(1));
+    let aws = Aws::start(unformatted_cluster(1));
     for (variables, exit, part) in [
         ("AWS_ACCESS_KEY_ID=id", 1, "AWS_SECRET_ACCESS_KEY: only one of them is set"),
         ("AWS_PROFILE=broken", 1, "the profile broken: credential process failed"),
@@ -294,15 +297,18 @@ fn a_source_that_fails_is_named_and_the_role_of_the_instance_is_not_used() {
 
 #[test]
 fn variables_and_profiles_say_where_the_bucket_is() {
-    let aws = Aws::start(blank(1));
+    let aws = Aws::start(unformatted_cluster(1));
     let in_region = |region| format!("https://bucket.s3.{region}.amazonaws.com/");
-    let own = "AWS_ENDPOINT_URL=https://s3.example";
+    let custom_endpoint = "AWS_ENDPOINT_URL=https://s3.example";
     for (variables, expected) in [
         ("", vec![in_region("eu-west-1")]),
         ("AWS_REGION=us-east-1", vec![in_region("us-east-1"), in_region("eu-west-1")]),
         ("AWS_S3_ADDRESSING_STYLE=path", vec!["https://s3.eu-west-1.amazonaws.com/bucket/".into()]),
-        (own, vec!["https://s3.example/bucket/".into()]),
-        (&format!("{own} AWS_ENDPOINT_URL_S3=URL NO_PROXY=127.0.0.1"), vec![format!("{}/bucket/", aws.url)]),
+        (custom_endpoint, vec!["https://s3.example/bucket/".into()]),
+        (
+            &format!("{custom_endpoint} AWS_ENDPOINT_URL_S3=URL NO_PROXY=127.0.0.1"),
+            vec![format!("{}/bucket/", aws.url)],
+        ),
         ("AWS_PROFILE=hosted AWS_REGION=eu-west-1 AWS_CA_BUNDLE=", vec!["https://bucket.s3.example/".into()]),
         ("AWS_PROFILE=listed AWS_DEFAULT_REGION=eu-west-1", vec!["https://s3.example/listed/bucket/".into()]),
     ] {
@@ -323,7 +329,7 @@ fn a_key_is_renewed_when_it_expires_or_is_rejected() {
     let lasting = || State { expiry: NEVER, issued_max: usize::MAX, ..State::default() };
     assert_eq!(keys(lasting()), ["container1"; 2], "the backup is written and read back");
     assert_eq!(keys(State { expired_key: "container1", ..lasting() }), ["container1", "container2", "container2"]);
-    // By the clock of this machine these keys have expired, but the server takes them.
+    // By the clock of this machine these keys have expired, but the server still accepts them.
     let expiry = "2001-01-01T00:00:00Z";
     let renewed = keys(State { expiry, ..lasting() });
     assert_ne!(renewed[0], renewed[1]);
@@ -334,7 +340,7 @@ fn a_key_is_renewed_when_it_expires_or_is_rejected() {
 fn a_bucket_with_object_lock_takes_a_backup_in_parts() {
     let aws = Aws::start(Cluster::start(1, ""));
     let store = super::client(&aws.machine);
-    (0..6).for_each(|key| _ = store.put(key.to_string(), noise(key, 1 << 20)).unwrap());
+    (0..6).for_each(|key| _ = store.put(key.to_string(), incompressible_bytes(key, 1 << 20)).unwrap());
     let urls = aws.run("backup TARGET", VARIABLES, (0, "revision 7"));
     assert_eq!(urls.iter().filter(|url| url.contains("partNumber=")).count(), 2);
 }

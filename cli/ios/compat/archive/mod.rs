@@ -1,16 +1,16 @@
-//! Backups and archives with SeaweedFS as the S3 server. `age-keygen` makes the encryption keys, and the program `age`
-//! checks that the files are compatible.
+//! Tests backups and archives with SeaweedFS as the S3 server. `age-keygen` generates the encryption keys, and the
+//! `age` tool checks that the files are compatible with it.
 
 mod aws;
 
 use crate::{
     fixture::{
         Cluster, IOS, Process, TIMEOUT,
-        archive::{Archive, moment},
-        backups::{blank, noise},
+        archive::{Archive, time_between_writes},
+        backups::{incompressible_bytes, unformatted_cluster},
         certificates::write_certificates,
         eventually, eventually_within,
-        pages::claimed,
+        pages::marked_blocks,
         unique_loopback_address,
     },
     network::Network,
@@ -95,8 +95,8 @@ impl S3 {
         let change = if is_valid { &key } else { "-delete" };
         fs::write(self.file("orders"), format!("s3.configure -user={id} {change} -apply\n")).unwrap();
         let master = format!("-master={}:{}", self.host, self.master_port);
-        let orders = self.file("orders");
-        require(tool("weed").args(["shell", &master]).stdin(fs::File::open(orders).unwrap()));
+        let script = self.file("orders");
+        require(tool("weed").args(["shell", &master]).stdin(fs::File::open(script).unwrap()));
         let probe = || self.curl("/ready", &format!("-u {id}:{id}-secret")).output().unwrap();
         eventually("S3 knows of the change", || probe().status.success() == is_valid);
     }
@@ -120,7 +120,7 @@ fn an_encrypted_archive_is_not_continued_in_plaintext() {
     let cluster = Cluster::start(1, "");
     let archive = Archive { target: "archive".to_owned(), variables: Vec::new() };
     cluster.ios(&["put", "conf/a", "first"]);
-    // The `age-keygen` of most systems cannot make such a key.
+    // The recipient is checked in, because `age-keygen` cannot generate a post-quantum key on most systems.
     let follow = concat!("backup --follow TARGET --recipient ", include_str!("../post-quantum-recipient"));
     let _follower = Process::start(&mut archive.command(&cluster, follow));
     let files = || fs::read_dir(cluster.root.path().join(&archive.target)).into_iter().flatten().flatten();
@@ -128,7 +128,7 @@ fn an_encrypted_archive_is_not_continued_in_plaintext() {
     archive.expect(&cluster, "backup --follow TARGET", 2, "Specify --recipient");
 }
 
-/// A cluster, a local archive with a secret key, and the option that encrypts for that key.
+/// Returns a cluster, a local archive with a secret key, and the option that encrypts for that key.
 fn start_encrypted() -> (Cluster, Archive, String) {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "conf/a", "first"]);
@@ -138,9 +138,9 @@ fn start_encrypted() -> (Cluster, Archive, String) {
 }
 
 #[test]
-fn a_follower_replaces_a_corrupted_base_without_the_secret_key() {
+fn backup_follow_replaces_a_corrupted_base_without_the_secret_key() {
     let (cluster, archive, recipient) = start_encrypted();
-    // The second follower has no checksum of the bases that it finds.
+    // The second `ios backup --follow` has not written the existing bases, so it does not know their checksums.
     for _ in 0..2 {
         let _follower = archive.follow(&cluster, &format!("--flush-every 50ms --warn-after 1s {recipient}"));
         archive.survive_corrupted_bases(&cluster);
@@ -169,7 +169,7 @@ fn frozen_encrypted_backups_are_decrypted() {
 }
 
 #[test]
-fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
+fn a_large_backup_goes_to_s3_over_tls_and_the_age_tool_can_decrypt_it() {
     let s3 = S3::start();
     let cluster = Cluster::start(1, "");
     let mut archive = s3.archive("a+b&ü", format!("https://{}:8443", s3.host));
@@ -184,7 +184,7 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
         archive.expect(&cluster, &format!("backup replaced.backup --recipient {}", s3.recipient), 0, "");
     }
     // With 6 MiB of data, the backup is a multipart upload of two parts.
-    (0..6).for_each(|key| _ = store.put(key.to_string(), noise(key, 1 << 20)).unwrap());
+    (0..6).for_each(|key| _ = store.put(key.to_string(), incompressible_bytes(key, 1 << 20)).unwrap());
     let printed = archive.expect(&cluster, &format!("backup TARGET --keep 1 --recipient {}", s3.recipient), 0, "");
     assert!(!archive.expect(&cluster, "backup inspect TARGET", 0, "7 keys").contains("ios-2001"));
     assert!(entries(&archive.restore(1, "")) == entries(&cluster));
@@ -201,9 +201,9 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     archive.expect(&cluster, "backup inspect TARGET", 2, "is encrypted. Specify its key with --identity");
 }
 
-/// One follower runs throughout. Its bucket has Object Lock.
+/// One `ios backup --follow` process runs throughout the test. Its bucket has Object Lock.
 #[test]
-fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
+fn an_archive_over_tls_survives_rotation_of_its_s3_key_and_is_restored() {
     let s3 = S3::start();
     let cluster = Cluster::start(1, "");
     require(&mut s3.curl("-locked", "-X PUT -H x-amz-bucket-object-lock-enabled:true"));
@@ -228,7 +228,7 @@ fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
     let follower = Process::start(command.stderr(fs::File::create(s3.file("log")).unwrap()));
     write_and_wait("first");
 
-    // The file is empty for a while, and then has another key. The old key is still valid.
+    // The credentials file is empty for a while, and then has another key. Meanwhile the old key is still valid.
     write_profile("");
     cluster.ios(&["put", "empty", "written"]);
     wait_for_log("The old key stays in use");
@@ -236,7 +236,7 @@ fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
     s3.set_key("first", false);
     write_and_wait("second");
 
-    // The key is revoked before there is a new one. That one comes from a program.
+    // The key is revoked before there is a new one. The new key comes from a `credential_process`.
     s3.set_key("second", false);
     cluster.ios(&["put", "revoked", "written"]);
     wait_for_log("Check the key second from the profile default");
@@ -248,7 +248,7 @@ fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
     write_profile(&format!("credential_process = cat {}", s3.file("key.json")));
     write_and_wait("third");
 
-    // Only the refusal of the server tells the follower to run the program again.
+    // The credentials file does not change, so only the server's rejection makes `ios` run that process again.
     print_key("fourth");
     s3.set_key("third", false);
     write_and_wait("fourth");
@@ -263,7 +263,7 @@ fn a_wrong_certificate_key_or_bucket_is_named() {
     let s3 = S3::start();
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
-    // This user may not create buckets, which SeaweedFS would do unasked.
+    // This user may not create buckets. Otherwise SeaweedFS would create the missing bucket on first use.
     s3.set_key("writer", true);
     write_certificates(cluster.root.path(), Vec::new());
     let other_name = format!("https://{}", relay(&s3, 8443).0);
@@ -307,7 +307,8 @@ struct Link {
     refused: u32,
 }
 
-/// Starts a TCP proxy in front of a port of S3. Returns its address, and the link by which a test cuts its connections.
+/// Starts a TCP proxy in front of a port of S3. Returns its address, and a `Link` with which a test cuts its
+/// connections.
 fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
     let host = s3.host;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -315,25 +316,25 @@ fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
     let shared = Arc::<Mutex<Link>>::default();
     let link = shared.clone();
     thread::spawn(move || {
-        for near in listener.incoming().flatten() {
+        for client in listener.incoming().flatten() {
             let mut link = link.lock().unwrap();
             if link.is_cut {
                 link.refused += 1;
                 continue;
             }
-            let far = TcpStream::connect((host, port)).unwrap();
-            for ends in [[&near, &far], [&far, &near]] {
+            let server = TcpStream::connect((host, port)).unwrap();
+            for ends in [[&client, &server], [&server, &client]] {
                 let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
             }
-            link.open.push(near);
+            link.open.push(client);
         }
     });
     (endpoint, shared)
 }
 
-/// Four clients that write until this value is dropped. They pause only while `moments` reads the store.
+/// Four clients that write until this value is dropped. They pause only while `points_in_time` reads the store.
 #[derive(Default)]
 struct Load {
     pause: RwLock<()>,
@@ -375,14 +376,14 @@ impl Load {
             let before = self.writes.load(Relaxed);
             eventually("the clients write", || self.writes.load(Relaxed) > before + 20);
             let _paused = self.pause.write().unwrap();
-            (moment(), entries(cluster))
+            (time_between_writes(), entries(cluster))
         })
     }
 }
 
 /// Archives a cluster under faults, destroys it, and restores it. Returns how much was lost: the time from the last
 /// archived change of `counter` to the cluster's destruction.
-fn play_disaster(options: &str) -> Nanos {
+fn run_disaster_recovery(options: &str) -> Nanos {
     let s3 = S3::start();
     let mut cluster = Cluster::start(3, "");
     let (endpoint, link) = relay(&s3, 8333);
@@ -390,21 +391,21 @@ fn play_disaster(options: &str) -> Nanos {
     let archive = s3.archive("ios", format!("http://{endpoint}"));
     let load = Load::start(&cluster);
     let follower = archive.follow(&cluster, &options);
-    let mut moments = load.points_in_time(&cluster).to_vec();
+    let mut points = load.points_in_time(&cluster).to_vec();
 
     // `ios backup --follow` is killed and restarted. Then the cluster's leader is killed and restarted.
     drop(follower);
-    moments.extend(load.points_in_time(&cluster));
+    points.extend(load.points_in_time(&cluster));
     let follower = archive.follow(&cluster, &options);
     let leader = cluster.leader();
     cluster.kill(leader);
     cluster.start_member(leader);
-    moments.extend(load.points_in_time(&cluster));
+    points.extend(load.points_in_time(&cluster));
 
     // The follower is cut off from S3 until one upload has used up its retries.
     link.lock().unwrap().is_cut = true;
     link.lock().unwrap().open.drain(..).for_each(|socket| _ = socket.shutdown(Shutdown::Both));
-    moments.extend(load.points_in_time(&cluster));
+    points.extend(load.points_in_time(&cluster));
     eventually("an upload fails", || link.lock().unwrap().refused > 3);
     link.lock().unwrap().is_cut = false;
     archive.catch_up(&cluster);
@@ -417,37 +418,42 @@ fn play_disaster(options: &str) -> Nanos {
     cluster.ios(&["cluster", "set", "history_bytes=1000000000"]);
     kill_process(Pid::from_child(&follower.0), Signal::CONT).unwrap();
     archive.catch_up(&cluster);
-    moments.extend(load.points_in_time(&cluster));
+    points.extend(load.points_in_time(&cluster));
     archive.catch_up(&cluster);
-    // `check_errors` removes the segment of the last moment. That leaves a gap only if another segment follows.
+    // `check_errors` removes the segment of the last point in time. That leaves a gap only if another segment follows.
     archive.catch_up(&cluster);
 
     // Everything but S3 is destroyed, in the middle of the load.
     thread::sleep(Duration::from_millis(1500));
-    let end: UnixTime = moment().parse().unwrap();
+    let end: UnixTime = time_between_writes().parse().unwrap();
     drop((follower, cluster, load));
 
-    let machine = blank(1);
-    assert_eq!((moments.len(), archive.inspect(&machine)["gaps"].as_array().unwrap().len()), (20, 1));
+    let machine = unformatted_cluster(1);
+    assert_eq!((points.len(), archive.inspect(&machine)["gaps"].as_array().unwrap().len()), (20, 1));
     archive.expect(&machine, &format!("restore TARGET --id 0 --at {time_in_gap}"), 4, "it has a gap");
-    for moments in moments.chunks(10) {
-        let clusters: Vec<_> = moments.iter().map(|(time, _)| archive.restore(1, &format!("--at {time}"))).collect();
-        moments.iter().zip(&clusters).for_each(|((time, state), new)| assert_eq!(entries(new), *state, "{time}"));
+    for chunk in points.chunks(10) {
+        let clusters: Vec<_> = chunk.iter().map(|(time, _)| archive.restore(1, &format!("--at {time}"))).collect();
+        chunk
+            .iter()
+            .zip(&clusters)
+            .for_each(|((time, state), restored)| assert_eq!(entries(restored), *state, "{time}"));
     }
     let last_change = archive.restore(3, "").ios(&["history", "counter", "--limit", "1", "--json"]);
     let last_change: serde_json::Value = serde_json::from_str(&last_change).unwrap();
-    check_errors(&s3, &archive, &machine, &moments[19].0);
+    check_errors(&s3, &archive, &machine, &points[19].0);
     end.since(last_change["time"].as_str().unwrap().parse().unwrap())
 }
 
-/// Checks the errors of a restore in three cases: the decryption key is wrong, a segment is damaged, and that segment
+/// Checks the errors of a restore in three cases: the decryption key is wrong, a segment is corrupted, and that segment
 /// is missing. The segment is the file of the archive that holds the last change before `time`.
 fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
     let restore = format!("restore TARGET --id 0 --data new --at {time}");
     archive.expect(machine, &format!("{restore} --identity {}", s3.file("other.key")), 2, "encrypted for another key");
     let listing = require(&mut s3.curl("", ""));
     let is_needed = |name: &&str| match Object::parse(name) {
-        Some((_, Object::Segment(it))) => it.start.position < it.end.position && it.start.time < time.parse().unwrap(),
+        Some((_, Object::Segment(segment))) => {
+            segment.start.position < segment.end.position && segment.start.time < time.parse().unwrap()
+        }
         _ => false,
     };
     let path = format!("/ios/{}", listing.split(['/', '<']).filter(is_needed).max().unwrap());
@@ -455,10 +461,10 @@ fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
     let mut content = fs::read(s3.file("segment")).unwrap();
     *content.iter_mut().nth_back(30).unwrap() ^= 1;
     fs::write(s3.file("segment"), content).unwrap();
-    for (options, why) in [("-T segment", format!("{path} is damaged")), ("-X DELETE", "gap".to_owned())] {
+    for (options, message) in [("-T segment", format!("{path} is damaged")), ("-X DELETE", "gap".to_owned())] {
         require(&mut s3.curl(&path, options));
-        archive.expect(machine, &restore, 4, &why);
-        archive.expect(machine, "backup inspect TARGET", 4, &why);
+        archive.expect(machine, &restore, 4, &message);
+        archive.expect(machine, "backup inspect TARGET", 4, &message);
         assert_eq!(archive.inspect(machine)["gaps"].as_array().unwrap().len(), 2);
     }
     assert!(!machine.root.path().join("new").exists());
@@ -466,12 +472,12 @@ fn check_errors(s3: &S3, archive: &Archive, machine: &Cluster, time: &str) {
 
 #[test]
 fn twenty_points_in_time_are_restored_from_s3_after_a_disaster() {
-    play_disaster("--flush-every 500ms");
+    run_disaster_recovery("--flush-every 500ms");
 }
 
 #[test]
 fn timed_a_disaster_loses_at_most_five_seconds() {
-    let lost = play_disaster("");
+    let lost = run_disaster_recovery("");
     println!("lost: {lost}");
     assert!(lost <= Nanos::secs(5));
 }
@@ -480,7 +486,7 @@ fn timed_a_disaster_loses_at_most_five_seconds() {
 /// server takes long to start.
 #[test]
 fn release_backup_page_works_with_s3() {
-    let [periodic, restore, encrypt, follow, past] = claimed("docs/operations/backup.md");
+    let [periodic, restore, encrypt, follow, past] = marked_blocks("docs/operations/backup.md");
     let mut terminal = Terminal::open(&Network::enter());
     let s3 = S3::start();
     terminal.run(&format!("export AWS_ENDPOINT_URL=http://{}:8333 AWS_REGION=us-east-1", s3.host));
@@ -498,7 +504,7 @@ fn release_backup_page_works_with_s3() {
     terminal.follow(&follow);
     terminal.wait_for("ios history conf/limit --archive s3://bucket/ios 2>&1 | grep 'the archive ends'");
     terminal.run("ios put conf/limit 20");
-    let time = moment();
+    let time = time_between_writes();
     terminal.run("ios put conf/limit 30");
     terminal.wait_for("ios history conf/limit --archive s3://bucket/ios | grep -w '30$'");
     terminal.run("kill $!; wait $! || true");

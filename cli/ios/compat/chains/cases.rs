@@ -1,5 +1,5 @@
-//! The chains, and the trusted certificates that they need. All cases share one file of trusted certificates, in which
-//! each has its own authority.
+//! The certificate chains to test, and the trusted certificates that they need. All cases share one file of trusted
+//! certificates, in which each case has its own authority.
 
 use super::der::*;
 
@@ -91,7 +91,7 @@ impl Cases {
         self.add("40 untrusted intermediates with one name", &Vec::from_iter([&holder].into_iter().chain(&maze)));
     }
 
-    /// Each kind of issuer is tried as a trusted root, and as an intermediate certificate.
+    /// Tests each kind of issuer both as a trusted root and as an intermediate certificate.
     fn add_issuers(&mut self) {
         let digital_signature = encode(BIT_STRING, [7, 0x80]);
         let other_name = encode(OTHER_NAME, [encode(OBJECT_ID, UNKNOWN_ID), encode(0xa0, encode(NULL, []))].concat());

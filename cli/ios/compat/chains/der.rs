@@ -20,12 +20,12 @@ pub const BMP_STRING: u8 = 0x1e;
 const UTC_TIME: u8 = 0x17;
 pub const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
-/// The tags of kinds of names.
+/// The tags of the variants of X.509's `GeneralName`.
 pub const OTHER_NAME: u8 = 0xa0;
 pub const DNS_NAME: u8 = 0x82;
 pub const IP_ADDRESS: u8 = 0x87;
 
-/// The contents of object identifiers.
+/// Object identifiers in DER, without tag and length.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 pub const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 14];
 pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
@@ -51,6 +51,7 @@ const FAR_FUTURE: &str = "491231000000Z";
 pub const ALLOWED_NAME: &str = "member";
 pub const ALLOWED_HOST: &str = "member.example";
 
+/// Encodes one DER element: its tag, its length and its content.
 pub fn encode(tag: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
@@ -230,7 +231,8 @@ impl Template {
         self
     }
 
-    /// Sets the names that the servers require, followed by `more`. etcd requires the address from which a peer calls.
+    /// Sets the names that the servers require, followed by `more`. etcd requires the address from which a peer
+    /// connects.
     pub fn alternative_names(self, more: &[Vec<u8>]) -> Self {
         let required = [encode(DNS_NAME, ALLOWED_HOST), encode(IP_ADDRESS, [127, 0, 0, 1])];
         self.extension(ALTERNATIVE_NAMES, sequence(&[&required, more].concat()))

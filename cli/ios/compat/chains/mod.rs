@@ -6,7 +6,7 @@ mod der;
 
 use crate::{
     etcd_import::etcd_command,
-    fixture::{IOS, Process, clean, connect, unique_loopback_address},
+    fixture::{IOS, Process, clean_environment, connect, unique_loopback_address},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use cases::{Case, Cases};
@@ -39,7 +39,7 @@ const HTTP_REQUEST: &[u8] = b"GET /version HTTP/1.0\r\n\r\n";
 /// etcd, or Ios with the same flags.
 struct Server {
     host: Ipv4Addr,
-    /// Something that the peer port responds to.
+    /// A request that the peer port responds to.
     peer_request: Vec<u8>,
     _process: Process,
 }
@@ -63,7 +63,7 @@ impl Server {
         Self { host, peer_request, _process: Process::start(&mut command) }
     }
 
-    /// Whether the client port and the peer port respond to a request.
+    /// Sends a request to the client port and one to the peer port. Returns for each port whether it responded.
     fn accepts(&self, client: &Arc<ClientConfig>) -> [bool; 2] {
         [(CLIENT_PORT, HTTP_REQUEST), (PEER_PORT, &self.peer_request[..])].map(|(port, request)| {
             let session = iosdb_net::tls::connect(client.clone(), &format!("{ALLOWED_HOST}:{port}")).unwrap();
@@ -79,7 +79,7 @@ fn pem(certificate: &Certificate) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(&certificate.der))
 }
 
-/// A client that sends the chain of `case` as it is.
+/// A client that sends the chain of `case` without validating or reordering it.
 fn client(directory: &Path, case: &Case) -> Arc<ClientConfig> {
     let mut config = client_config(&directory.join("server.crt"), None, b"").unwrap();
     config.alpn_protocols.clear();
@@ -92,39 +92,39 @@ fn client(directory: &Path, case: &Case) -> Arc<ClientConfig> {
 
 #[test]
 fn ios_accepts_no_chain_that_etcd_rejects() {
-    let mut all = Cases::all();
-    let server = all.trust(der::leaf());
+    let mut cases = Cases::all();
+    let server = cases.trust(der::leaf());
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     fs::write(directory.join("server.crt"), pem(&server)).unwrap();
     fs::write(directory.join("server.key"), server.key().pair().serialize_pem()).unwrap();
-    fs::write(directory.join("trusted.crt"), all.trusted.iter().map(pem).collect::<String>()).unwrap();
-    fs::write(directory.join("revoked.crl"), &all.revocation_list).unwrap();
+    fs::write(directory.join("trusted.crt"), cases.trusted.iter().map(pem).collect::<String>()).unwrap();
+    fs::write(directory.join("revoked.crl"), &cases.revocation_list).unwrap();
 
     let etcd = Server::start(etcd_command(), directory, HTTP_REQUEST.to_vec());
     let mut ios_command = Command::new(IOS);
-    clean(ios_command.arg("etcd"));
+    clean_environment(ios_command.arg("etcd"));
     // The peer port of Ios responds to the request of a client, to tell the client that it has the wrong port.
     let client_request = Encoder::default().encode(&ClientRequest::new(1, Body::Members)).unwrap().concat();
     let ios = Server::start(ios_command, directory, client_request);
 
     let mut table = "| chain | client port: etcd | Ios | peer port: etcd | Ios |\n".to_owned();
     table += "| --- | --- | --- | --- | --- |\n";
-    let mut wrong = Vec::new();
-    for case in &all.cases {
+    let mut failed_cases = Vec::new();
+    for case in &cases.cases {
         let client = client(directory, case);
         write!(table, "| {} |", case.name).unwrap();
-        for (by_etcd, by_ios) in etcd.accepts(&client).into_iter().zip(ios.accepts(&client)) {
-            let word = |is_accepted| if is_accepted { "accepts" } else { "rejects" };
-            write!(table, " {} | {} |", word(by_etcd), word(by_ios)).unwrap();
+        for (etcd_accepts, ios_accepts) in etcd.accepts(&client).into_iter().zip(ios.accepts(&client)) {
+            let verdict = |is_accepted| if is_accepted { "accepts" } else { "rejects" };
+            write!(table, " {} | {} |", verdict(etcd_accepts), verdict(ios_accepts)).unwrap();
             let is_ordinary = case.name.starts_with("ordinary");
-            if (by_ios && !by_etcd) || (is_ordinary && !by_ios) {
-                wrong.push(&case.name);
+            if (ios_accepts && !etcd_accepts) || (is_ordinary && !ios_accepts) {
+                failed_cases.push(&case.name);
             }
         }
         table += "\n";
     }
-    wrong.dedup();
-    assert!(wrong.is_empty(), "wrong verdicts: {wrong:#?}\n{table}");
+    failed_cases.dedup();
+    assert!(failed_cases.is_empty(), "wrong verdicts: {failed_cases:#?}\n{table}");
     expect_file!["verdicts.md"].assert_eq(&table);
 }

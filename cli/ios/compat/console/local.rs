@@ -1,4 +1,4 @@
-//! The console through `ios ui`.
+//! Tests the web console as it is served by `ios ui`, the local proxy that logs the browser in with a one-time link.
 
 use super::users::require_password;
 use crate::fixture::{
@@ -15,7 +15,7 @@ use std::{
 };
 
 #[test]
-fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
+fn the_link_logs_in_only_once_and_the_session_survives_the_loss_of_the_member() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "color", "blue"]);
     let first = require_password(&cluster);
@@ -56,7 +56,7 @@ fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
 }
 
 #[test]
-fn the_file_with_the_link_is_private_and_goes_with_the_command() {
+fn the_file_with_the_link_is_private_and_is_removed_on_exit() {
     let cluster = Cluster::start(1, "");
     let temporary = tempfile::tempdir().unwrap();
     cluster.leader();

@@ -1,4 +1,4 @@
-//! The web console in Chromium, against real clusters.
+//! Tests the web console in Chromium, against real clusters.
 
 mod local;
 mod users;
@@ -21,11 +21,11 @@ fn console_of(cluster: &Cluster, id: u8) -> String {
     format!("http://{}/ui", cluster.client_address(id))
 }
 
-/// Opens the overview page, runs `find_response`, and asserts that `find_response` has used at most three clicks.
-fn within_three_clicks(browser: &mut Browser, find_response: impl FnOnce(&mut Browser)) {
+/// Opens the overview page, runs `navigate`, and asserts that it has used at most three clicks.
+fn within_three_clicks(browser: &mut Browser, navigate: impl FnOnce(&mut Browser)) {
     browser.view("/overview");
     browser.clicks = 0;
-    find_response(browser);
+    navigate(browser);
     assert!(browser.clicks <= 3, "{} clicks", browser.clicks);
 }
 
@@ -33,7 +33,7 @@ fn within_three_clicks(browser: &mut Browser, find_response: impl FnOnce(&mut Br
 fn each_question_of_an_incident_is_answered_within_three_clicks() {
     let cluster = Cluster::start(3, "");
     let browser = &mut Browser::open(&console_of(&cluster, (cluster.leader() + 1) % 3));
-    let incident = Incident::play(&cluster);
+    let incident = Incident::start(&cluster);
     within_three_clicks(browser, |browser| {
         browser.click("nav a", "Clients");
         browser.expect("[aria-label='Busiest clients'] tbody tr:first-child", "collector");
@@ -194,7 +194,7 @@ fn history_is_filtered_and_undoes_whole_operations() {
         browser.view(&format!("/history?{filter}"));
         browser.expect(".empty", "No changes");
     }
-    // The first list ends within the deletion, and the second one has the undo of that deletion.
+    // The first list ends in the middle of the deletion. The second list shows the undo of that deletion.
     for (filter, result, count) in [
         ("before=8", "2,500 keys restored", "2503\n"),
         ("author=browser", "2,500 keys deleted", "3\n"),
@@ -263,11 +263,13 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     assert_eq!(send_request(address, "GET /keys/%ff%00&%23", "", b"").2, b"\xff\0\r\n");
     let head = send_request(address, "GET /ui/", "", b"").1;
     assert!(
-        ["script-src 'self';", "frame-ancestors 'none'", "trusted-types 'none'"].iter().all(|it| head.contains(it))
+        ["script-src 'self';", "frame-ancestors 'none'", "trusted-types 'none'"]
+            .iter()
+            .all(|directive| head.contains(directive))
     );
 }
 
-/// The time limit is for an optimised program, so `.ci/run` runs this test with `--release`.
+/// The time limit applies to an optimised binary, so `.ci/run` runs this test with `--release`.
 #[test]
 fn timed_every_view_of_a_million_keys_takes_less_than_a_second() {
     let cluster = Cluster::start(1, "");

@@ -1,4 +1,4 @@
-//! Logins and rights in the console.
+//! Tests logins and permissions in the web console.
 
 use super::console_of;
 use crate::{
@@ -16,7 +16,8 @@ fn enter_credentials(browser: &mut Browser, user_field: &str, user: &str, passwo
     browser.press(Key::Enter);
 }
 
-/// Adds `root` with the password `right`. Returns a member at which authentication is on.
+/// Adds the user `root` with the password "right", and enables authentication. Returns the leader, which has applied
+/// that change.
 pub fn require_password(cluster: &Cluster) -> u8 {
     let leader = cluster.leader();
     let body = br#"{"name": "root", "password": "right", "user": "root", "role": "root"}"#;
@@ -150,7 +151,7 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
     let mut setup = tool("sh");
     setup.args(["-ec", SETUP, crate::fixture::IOS]).env("HOME", home.path()).current_dir(dev.root());
     assert_success(&setup.output().unwrap());
-    // Without this setting, Chromium asks which certificate to send.
+    // Without this setting, Chromium prompts the user to select a certificate.
     let choice = json!({"auto_select_certificate": {"*,*": {"setting": {"filters": [{}]}}}});
     let preferences = json!({"profile": {"content_settings": {"exceptions": choice}}});
     fs::write(home.path().join("profile/Default/Preferences"), preferences.to_string()).unwrap();

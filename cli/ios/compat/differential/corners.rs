@@ -19,7 +19,9 @@ use iosdb_gateway::{
 use prost::Message;
 use std::mem;
 
+/// etcd's default for `--max-request-bytes`: 1.5 MiB.
 const VALUE_MAX: usize = 3 << 19;
+/// The largest gRPC message that etcd accepts by default: 2 MiB.
 const MESSAGE_MAX: usize = 2 << 20;
 
 fn put(key: &str, value_length: usize) -> PutRequest {
@@ -56,6 +58,7 @@ impl Comparison {
         idle
     }
 
+    /// Changes the key `idle`, and compares the events and progress reports of the watches that were idle until now.
     pub fn end_idle_streams(&mut self, idle: [Stream; 2]) {
         self.streams = idle;
         self.streams[0]
@@ -73,11 +76,12 @@ impl Comparison {
         }
     }
 
+    /// Tests reads, compactions and a watch at the first revisions of a new store.
     pub fn check_first_compaction(&mut self) {
         [-2, -1, 1, 2].into_iter().for_each(|revision| self.transaction(&txn(vec![get(revision)])));
         [-1, 0].into_iter().for_each(|revision| self.compact(revision));
-        let again = self.call::<CompactionResponse>("KV/Compact", &CompactionRequest::default());
-        if again[0].is_ok() != again[1].is_ok() {
+        let repeated_compaction = self.call::<CompactionResponse>("KV/Compact", &CompactionRequest::default());
+        if repeated_compaction[0].is_ok() != repeated_compaction[1].is_ok() {
             self.record_difference("compaction at 0");
         }
         self.set("barrier", "", 0);

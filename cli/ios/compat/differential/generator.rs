@@ -37,7 +37,7 @@ const LEASES: [i64; 6] = [1, 2, 3, -1, i64::MIN, i64::MAX];
 const EXTREMES: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
 
 pub struct Generator {
-    random: ChaCha8Rng,
+    rng: ChaCha8Rng,
     /// The current revision of both servers.
     pub revision: i64,
     /// The revision at which both servers were last compacted.
@@ -50,11 +50,11 @@ pub fn operation(request: Request) -> RequestOp {
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
-        Self { random: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted_revision: 0 }
+        Self { rng: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted_revision: 0 }
     }
 
     pub fn below(&mut self, bound: i64) -> i64 {
-        self.random.random_range(0..bound)
+        self.rng.random_range(0..bound)
     }
 
     pub fn one_in(&mut self, count: i64) -> bool {
@@ -62,12 +62,12 @@ impl Generator {
     }
 
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.random.random_range(0..choices.len())]
+        choices[self.rng.random_range(0..choices.len())]
     }
 
-    /// Returns the result of `draw` with probability 1/`count`, and the default value of `T` otherwise.
-    fn sometimes<T: Default>(&mut self, count: i64, draw: impl FnOnce(&mut Self) -> T) -> T {
-        if self.one_in(count) { draw(self) } else { T::default() }
+    /// Returns the result of `generate` with probability 1/`count`, and the default value of `T` otherwise.
+    fn sometimes<T: Default>(&mut self, count: i64, generate: impl FnOnce(&mut Self) -> T) -> T {
+        if self.one_in(count) { generate(self) } else { T::default() }
     }
 
     /// One of the `count` values of an enum, or occasionally an unknown value.
@@ -91,7 +91,7 @@ impl Generator {
         self.pick(&LEASES)
     }
 
-    /// Draws a revision at either end of the history, within it, or far outside it.
+    /// Generates a revision at either end of the history, within it, or far outside it.
     pub fn revision(&mut self) -> i64 {
         match self.below(10) {
             0 => self.pick(&EXTREMES),

@@ -1,6 +1,6 @@
-//! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
-//! must match, except for the differences that `docs/reference/etcd.md` lists. Each listed difference must occur at
-//! least once.
+//! The differential test: the same requests go to Ios and to a real etcd. All responses, all events and the stored
+//! state must match, except for the differences that `docs/reference/etcd.md` lists. Each listed difference must occur
+//! at least once.
 //!
 //! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
 
@@ -40,7 +40,7 @@ use users::Users;
 use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../../docs/reference/etcd.md");
-/// The heading in [`ETCD_PAGE`] above the table of the known differences in answers.
+/// The heading in [`ETCD_PAGE`] above the table of the known differences in responses.
 const RESPONSES_HEADING: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
@@ -141,7 +141,7 @@ impl Comparison {
         requests: &[impl Message],
     ) -> [Result<Vec<R>, CallError>; 2] {
         let mut results = self.servers.each_mut().map(|server| server.call::<R>(method, requests));
-        self.settle_verdicts(method, requests, &mut results);
+        self.reconcile_verdicts(method, requests, &mut results);
         for response in results.iter_mut().flatten().flatten() {
             normalize_identity(response.header());
             self.generator.revision = self.generator.revision.max(response.header().unwrap().revision);
@@ -156,14 +156,14 @@ impl Comparison {
         results.map(|result| result.map(|mut responses| responses.pop().unwrap()))
     }
 
-    /// Makes a call whose answers must be equal on both servers. Returns whether the call succeeded.
+    /// Makes a call whose responses must be equal on both servers. Returns whether the call succeeded.
     fn call_expecting_equal<R: HasHeader>(&mut self, method: &str, request: &(impl Message + Debug)) -> bool {
         let [ios, etcd] = self.call::<R>(method, request);
         self.assert_same(request, &ios, &etcd);
         etcd.is_ok()
     }
 
-    // ---- Calls whose answers may differ in a listed way. The differing part is normalized before the comparison.
+    // ---- Calls whose responses may differ in a listed way. The differing part is normalized before the comparison.
 
     /// Puts a key on both servers, with the default options.
     fn set(&mut self, key: &str, value: &str, lease: i64) {
@@ -266,8 +266,8 @@ impl Comparison {
                 self.record_difference("order of leases and their keys");
                 etcd.keys.sort();
             }
-            // The remaining TTLs may differ, because the servers are asked one after the other on a machine that may be
-            // busy.
+            // The remaining TTLs may differ, because the servers are queried one after the other on a machine that may
+            // be busy.
             if ios.ttl > 0 && ios.ttl <= ios.granted_ttl && ios.ttl.abs_diff(etcd.ttl) <= 20 {
                 ios.ttl = etcd.ttl;
             }
@@ -310,43 +310,43 @@ impl Comparison {
     }
 
     fn random_key_request(&mut self) {
-        let random = &mut self.generator;
-        match random.below(86) {
+        let generator = &mut self.generator;
+        match generator.below(86) {
             0..27 => {
-                let put = random.put();
+                let put = generator.put();
                 self.put(&put);
             }
             27..47 => {
-                let range = random.range();
+                let range = generator.range();
                 self.range(&range);
             }
             47..51 => {
-                let delete = random.delete();
+                let delete = generator.delete();
                 self.delete(&delete);
             }
             _ => {
-                let transaction = random.transaction();
+                let transaction = generator.transaction();
                 self.transaction(&transaction);
             }
         }
     }
 
     fn random_lease_request(&mut self) {
-        let random = &mut self.generator;
-        let id = if random.one_in(20) { 0 } else { random.lease() };
-        match random.below(7) {
+        let generator = &mut self.generator;
+        let id = if generator.one_in(20) { 0 } else { generator.lease() };
+        match generator.below(7) {
             0..3 => {
-                let request = LeaseGrantRequest { id: random.lease(), ttl: 100_000 * (1 + random.below(3)) };
+                let request = LeaseGrantRequest { id: generator.lease(), ttl: 100_000 * (1 + generator.below(3)) };
                 self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &request);
             }
             3 => _ = self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
             4 | 5 => {
-                let keys = random.one_in(2);
+                let keys = generator.one_in(2);
                 self.time_to_live(&LeaseTimeToLiveRequest { id, keys });
             }
             _ => {
-                let requests = [id, random.lease(), random.lease()].map(|id| LeaseKeepAliveRequest { id });
-                let requests = &requests[..=random.below(3) as usize];
+                let requests = [id, generator.lease(), generator.lease()].map(|id| LeaseKeepAliveRequest { id });
+                let requests = &requests[..=generator.below(3) as usize];
                 let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", requests);
                 self.assert_same(&requests, &ios, &etcd);
             }
@@ -354,12 +354,12 @@ impl Comparison {
     }
 
     fn random_watch_request(&mut self) {
-        let open: Vec<i64> = self.watches.iter().copied().filter(|id| *id != 0).collect();
-        if self.generator.below(12) >= open.len() as i64 {
+        let open_watches: Vec<i64> = self.watches.iter().copied().filter(|id| *id != 0).collect();
+        if self.generator.below(12) >= open_watches.len() as i64 {
             let create = self.generator.watch();
             return self.create_watch(&create);
         }
-        let id = if self.generator.one_in(5) { self.generator.watch_id() } else { self.generator.pick(&open) };
+        let id = if self.generator.one_in(5) { self.generator.watch_id() } else { self.generator.pick(&open_watches) };
         self.barrier();
         self.cancel_watch(id);
     }

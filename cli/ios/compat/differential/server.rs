@@ -14,7 +14,7 @@ pub struct Server {
     socket: TcpStream,
     client: Client,
     buffer: Vec<u8>,
-    /// The token that new calls carry.
+    /// The authentication token that new calls carry.
     pub token: Option<String>,
 }
 

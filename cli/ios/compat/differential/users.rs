@@ -2,7 +2,7 @@
 //!
 //! A *verdict* is a server's decision to allow or deny a request. If only one server denies a request, that must be a
 //! known difference. `root` then repeats the request on that server, so that the states stay equal, and all later
-//! answers can be compared too.
+//! responses can be compared too.
 
 use super::{
     Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_listed, corners::watch_all, env_number, generator::operation,
@@ -86,7 +86,7 @@ fn has_empty_interval(method: &str, request: &impl Message) -> bool {
         }
         TXN => {
             let pb::TxnRequest { compare, success, failure } = decode(request);
-            compare.iter().any(|it| is_empty_interval(&it.key, &it.range_end))
+            compare.iter().any(|comparison| is_empty_interval(&comparison.key, &comparison.range_end))
                 || success.iter().chain(&failure).any(in_operation)
         }
         _ => false,
@@ -101,7 +101,8 @@ impl Comparison {
         }
     }
 
-    fn is_empty_in_ios(&mut self, id: i64) -> bool {
+    /// Whether the lease `id` has no keys in Ios. Queries Ios as `root`.
+    fn query_lease_is_empty(&mut self, id: i64) -> bool {
         let user = self.users.current;
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
         self.act_as(ROOT);
@@ -112,7 +113,7 @@ impl Comparison {
 
     /// Counts whether Ios allowed or denied a call. If only one server denied the call, and that is a known difference,
     /// `root` repeats the call on that server.
-    pub fn settle_verdicts<R: HasHeader>(
+    pub fn reconcile_verdicts<R: HasHeader>(
         &mut self,
         method: &str,
         requests: &[impl Message],
@@ -125,9 +126,10 @@ impl Comparison {
             self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
             let owned = leases.iter().filter(|lease| self.users.owners.contains_key(lease));
             let (own, foreign): (Vec<i64>, Vec<i64>) = owned.partition(|lease| self.users.owners[*lease] == user);
-            // A write that has succeeded may itself have emptied the lease.
+            // A successful write may itself have removed the lease's last key, so the lease is checked only after calls
+            // that changed nothing.
             let is_unchanged = denied[0] || method == KEEP_ALIVE;
-            let uses_empty_lease = is_unchanged && foreign.iter().any(|id| self.is_empty_in_ios(*id));
+            let uses_empty_lease = is_unchanged && foreign.iter().any(|id| self.query_lease_is_empty(*id));
             assert!(!uses_empty_lease || denied[0], "{} has used the empty lease of another user", USERS[user]);
             let difference = match (denied, method) {
                 ([true, false], _) if uses_empty_lease => Some("the empty lease of another user"),
@@ -140,8 +142,8 @@ impl Comparison {
             if let Some(difference) = difference {
                 self.record_difference(difference);
                 self.act_as(ROOT);
-                let side = usize::from(denied[1]);
-                results[side] = self.servers[side].call(method, requests);
+                let denying_server = usize::from(denied[1]);
+                results[denying_server] = self.servers[denying_server].call(method, requests);
                 self.act_as(user);
             }
         }
@@ -154,20 +156,20 @@ impl Comparison {
         }
     }
 
-    /// Calls a method of `Auth` whose answer has only a header. Returns whether the call has succeeded.
-    fn manage(&mut self, method: &str, request: &(impl Message + std::fmt::Debug)) -> bool {
+    /// Calls a method of `Auth` whose response has only a header. Returns whether the call has succeeded.
+    fn call_auth(&mut self, method: &str, request: &(impl Message + std::fmt::Debug)) -> bool {
         self.call_expecting_equal::<pb::AuthEnableResponse>(&format!("Auth/{method}"), request)
     }
 
     fn turn_on_authentication(&mut self) {
         for name in USERS.map(str::to_owned) {
-            self.manage("UserAdd", &pb::AuthUserAddRequest { password: name.clone(), name, ..Default::default() });
+            self.call_auth("UserAdd", &pb::AuthUserAddRequest { password: name.clone(), name, ..Default::default() });
         }
         for name in ROLES.map(str::to_owned) {
-            self.manage("RoleAdd", &pb::AuthRoleAddRequest { name });
+            self.call_auth("RoleAdd", &pb::AuthRoleAddRequest { name });
         }
-        self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
-        assert!(self.manage("AuthEnable", &pb::AuthEnableRequest {}));
+        self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
+        assert!(self.call_auth("AuthEnable", &pb::AuthEnableRequest {}));
         for name in USERS {
             let login = [pb::AuthenticateRequest { name: name.into(), password: name.into() }];
             let log_in = |server: &mut Server| {
@@ -183,7 +185,9 @@ impl Comparison {
         let results =
             self.call::<pb::AuthRoleGetResponse>("Auth/RoleGet", &pb::AuthRoleGetRequest { role: role.into() });
         let sorted = |mut response: pb::AuthRoleGetResponse| {
-            response.perm.sort_by_key(|it| (it.key.clone(), it.range_end.clone(), it.perm_type));
+            response
+                .perm
+                .sort_by_key(|permission| (permission.key.clone(), permission.range_end.clone(), permission.perm_type));
             response.perm
         };
         results.map(|result| result.map(sorted))
@@ -191,16 +195,17 @@ impl Comparison {
 
     fn revoke_permission(&mut self, role: &str, Permission { key, range_end, .. }: Permission) {
         let request = pb::AuthRoleRevokePermissionRequest { role: role.into(), key, range_end };
-        self.manage("RoleRevokePermission", &request);
+        self.call_auth("RoleRevokePermission", &request);
     }
 
     fn grant_permission(&mut self, role: &str, permission: Permission) {
         let grant = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(permission.clone()) };
-        if !self.manage("RoleGrantPermission", &grant) {
+        if !self.call_auth("RoleGrantPermission", &grant) {
             return;
         }
         let [ios, etcd] = self.permissions(role).map(Result::unwrap);
-        let has_same_keys = |it: &&Permission| (&it.key, &it.range_end) == (&permission.key, &permission.range_end);
+        let has_same_keys =
+            |granted: &&Permission| (&granted.key, &granted.range_end) == (&permission.key, &permission.range_end);
         if etcd.iter().filter(has_same_keys).count() == 1 {
             return self.assert_same(&grant, &ios, &etcd);
         }
@@ -214,13 +219,13 @@ impl Comparison {
         let user = self.generator.pick(&USERS[1..]).to_owned();
         let role = self.generator.pick(&ROLES);
         match self.generator.below(40) {
-            0..8 => _ = self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user, role: role.into() }),
+            0..8 => _ = self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user, role: role.into() }),
             8..13 => {
-                _ = self.manage("UserRevokeRole", &pb::AuthUserRevokeRoleRequest { name: user, role: role.into() })
+                _ = self.call_auth("UserRevokeRole", &pb::AuthUserRevokeRoleRequest { name: user, role: role.into() })
             }
             13 => {
-                self.manage("RoleDelete", &pb::AuthRoleDeleteRequest { role: role.into() });
-                self.manage("RoleAdd", &pb::AuthRoleAddRequest { name: role.into() });
+                self.call_auth("RoleDelete", &pb::AuthRoleDeleteRequest { role: role.into() });
+                self.call_auth("RoleAdd", &pb::AuthRoleAddRequest { name: role.into() });
             }
             14..17 => {
                 let request = pb::AuthUserGetRequest { name: user };
@@ -248,12 +253,12 @@ impl Comparison {
         let request = RequestUnion::CreateRequest(create.clone());
         let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
         mem::swap(&mut self.streams, streams);
-        let [ios, etcd] = [0, 1].map(|side| {
-            self.streams[side].send(&request);
-            let response = self.next_control(side, &request);
+        let [ios, etcd] = [0, 1].map(|server_index| {
+            self.streams[server_index].send(&request);
+            let response = self.next_control(server_index, &request);
             if !response.canceled {
-                self.streams[side].send(&cancel);
-                self.next_control(side, &cancel);
+                self.streams[server_index].send(&cancel);
+                self.next_control(server_index, &cancel);
             }
             response
         });
@@ -293,7 +298,7 @@ impl Comparison {
     fn check_rare_cases(&mut self) {
         let permission = |end: &'static str| Permission { perm_type: 2, key: "a".into(), range_end: end.into() };
         ["b", "c", "b", "c"].into_iter().for_each(|end| self.grant_permission("one", permission(end)));
-        self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "ada".into(), role: "one".into() });
+        self.call_auth("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "ada".into(), role: "one".into() });
         self.act_as(1);
         self.call_expecting_equal::<pb::LeaseGrantResponse>(GRANT, &pb::LeaseGrantRequest { id: 1, ttl: 100_000 });
         self.compare_leases();

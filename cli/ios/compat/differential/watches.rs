@@ -59,7 +59,7 @@ impl Stream {
     }
 
     /// Processes responses until `is_done` returns true.
-    pub fn wait(&mut self, server: &mut Server, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
+    pub fn wait(&mut self, server: &mut Server, description: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
         let started_at = Instant::now();
         loop {
             while let Poll::Ready(response) = self.call.poll_next() {
@@ -68,7 +68,7 @@ impl Stream {
             if is_done(self) {
                 return;
             }
-            assert!(started_at.elapsed() < 3 * TIMEOUT, "waiting for {what}");
+            assert!(started_at.elapsed() < 3 * TIMEOUT, "waiting for {description}");
             server.exchange();
         }
     }
@@ -109,16 +109,17 @@ impl Stream {
 }
 
 impl Comparison {
-    /// Waits for one server's next control response, which reports that a watch was created or canceled. `side` is 0
-    /// for Ios and 1 for etcd.
-    pub fn next_control(&mut self, side: usize, request: &RequestUnion) -> WatchResponse {
-        let what = format!("the answer of server {side} to {request:?}");
-        self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());
-        self.streams[side].control_responses.pop_front().unwrap()
+    /// Waits for one server's next control response, which reports that a watch was created or canceled. `server_index`
+    /// is 0 for Ios and 1 for etcd.
+    pub fn next_control(&mut self, server_index: usize, request: &RequestUnion) -> WatchResponse {
+        let description = format!("the answer of server {server_index} to {request:?}");
+        self.streams[server_index]
+            .wait(&mut self.servers[server_index], &description, |stream| !stream.control_responses.is_empty());
+        self.streams[server_index].control_responses.pop_front().unwrap()
     }
 
     fn compare_control(&mut self, request: &RequestUnion) -> WatchResponse {
-        let [ios, etcd] = [0, 1].map(|side| self.next_control(side, request));
+        let [ios, etcd] = [0, 1].map(|server_index| self.next_control(server_index, request));
         self.assert_same(request, &ios, &etcd);
         etcd
     }
@@ -144,8 +145,8 @@ impl Comparison {
         self.start_revision_max = self.start_revision_max.max(start);
     }
 
-    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer; the
-    /// next barrier checks that no answer came.
+    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not respond. The
+    /// next barrier checks that no response has arrived.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));

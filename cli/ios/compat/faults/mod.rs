@@ -1,12 +1,12 @@
-//! `ios dev --faults` finds the bugs of `clients.py`, and none in correct programs. `docs/recipes/testing.md` has the
-//! figures, which `--nocapture` prints.
+//! Checks that `ios dev --faults` finds the bugs in the clients of `clients.py`, and finds none in correct clients.
+//! `docs/recipes/testing.md` quotes the measured times, which `--nocapture` prints.
 
 use crate::{
-    etcd_clients::GO_PROGRAM,
+    etcd_clients::GO_EXAMPLE,
     fixture::{
         code_and_text,
         dev::with_script,
-        pages::{claimed, read},
+        pages::{marked_blocks, read},
     },
     network::Network,
     pages::terminal::Terminal,
@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Each program, the kind of fault that shows its bug, and the words of its failure.
+/// For each buggy client: its name, the kind of fault that exposes its bug, and a part of its failure message.
 const BUGS: [(&str, &str, &str); 5] = [
     ("retried_increment", "lost-reply", "the counter is"),
     ("ignored_compaction", "compacted-watch", "the mirror lacks"),
@@ -27,7 +27,7 @@ const BUGS: [(&str, &str, &str); 5] = [
 ];
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-/// The exit code, the output, and the time that the run takes.
+/// Runs `script` under `ios dev` with `options`. Returns the exit code, the output, and the duration of the run.
 fn run(options: &str, script: &str) -> (i32, String, Duration) {
     let directory = tempfile::tempdir().unwrap();
     let started = Instant::now();
@@ -46,7 +46,8 @@ fn assert_passes(options: &str, script: &str) {
     assert_eq!(code, 0, "{options} -- {script}\n{printed}");
 }
 
-fn side_by_side<T: Send, R: Send>(cases: impl IntoIterator<Item = T>, run: impl Fn(T) -> R + Sync) -> Vec<R> {
+/// Calls `run` for each case in a thread of its own, and returns the results in order.
+fn run_in_parallel<T: Send, R: Send>(cases: impl IntoIterator<Item = T>, run: impl Fn(T) -> R + Sync) -> Vec<R> {
     require(tool("python3").args(["-c", "import aetcd"]));
     std::thread::scope(|scope| {
         let threads = Vec::from_iter(cases.into_iter().map(|case| scope.spawn(|| run(case))));
@@ -54,17 +55,18 @@ fn side_by_side<T: Send, R: Send>(cases: impl IntoIterator<Item = T>, run: impl 
     })
 }
 
-/// More than five clusters at a time are too much for two cores.
+/// Calls `run` with the options for each of the seeds 1 to 10. Only five clusters run at a time, even across tests,
+/// because more would overload two cores.
 fn with_ten_seeds<R: Send>(run: impl Fn(&str) -> R + Sync) -> Vec<R> {
     static MACHINE: Mutex<()> = Mutex::new(());
-    let _alone = MACHINE.lock();
-    let with_context = |first: u8| [first, first + 5].map(|seed| run(&format!("--faults --seed {seed}")));
-    side_by_side(1..=5, with_context).into_iter().flatten().collect()
+    let _exclusive = MACHINE.lock();
+    let run_two_seeds = |first: u8| [first, first + 5].map(|seed| run(&format!("--faults --seed {seed}")));
+    run_in_parallel(1..=5, run_two_seeds).into_iter().flatten().collect()
 }
 
 #[test]
-fn each_bug_fails_by_its_kind_and_its_twin_does_not() {
-    side_by_side(BUGS, |(name, kind, failure)| {
+fn each_buggy_client_fails_under_its_fault_and_the_repaired_client_passes() {
+    run_in_parallel(BUGS, |(name, kind, failure)| {
         let options = format!("-n 1 --faults={kind} --seed 1");
         let (code, printed, _) = run(&options, &client(&format!("{name} 60")));
         assert!(code == 1 && printed.contains(failure) && printed.contains(&format!("n0 {kind}: ")), "{printed}");
@@ -74,7 +76,7 @@ fn each_bug_fails_by_its_kind_and_its_twin_does_not() {
 
 #[test]
 fn release_the_default_faults_find_each_bug_within_30_seconds() {
-    side_by_side(BUGS, |(name, ..)| assert_passes("", &client(&format!("{name} 20"))));
+    run_in_parallel(BUGS, |(name, ..)| assert_passes("", &client(&format!("{name} 20"))));
     for (name, _, failure) in BUGS {
         let runs = with_ten_seeds(|options| run(options, &client(&format!("{name} 30"))));
         let found = runs.iter().filter(|(code, printed, _)| *code == 1 && printed.contains(failure));
@@ -85,20 +87,20 @@ fn release_the_default_faults_find_each_bug_within_30_seconds() {
 }
 
 #[test]
-fn release_the_repaired_twins_pass_with_ten_seeds() {
+fn release_the_repaired_clients_pass_with_ten_seeds() {
     for (name, ..) in BUGS {
         let script = client(&format!("{name} 20 repaired"));
         with_ten_seeds(|options| assert_passes(options, &script));
     }
 }
 
-/// A holder may lose its lock, but must say so, and must not work after its successor has begun.
+/// A lock holder may lose its lock, but it must report that, and must not work after its successor has begun.
 #[test]
 fn release_the_recipes_pass_with_ten_seeds() {
     let examples = format!("{ROOT}/docs/examples");
     let python = format!("python3 {examples}/python/example.py");
     let node = format!("node {examples}/node/example.js");
-    for example in [python, node, GO_PROGRAM.display().to_string()] {
+    for example in [python, node, GO_EXAMPLE.display().to_string()] {
         let script = format!(
             "hold() {{ until {example} lock job 8 >> steps 2> errors$1; do grep ' lost' errors$1 || exit; done; }}
             {example} config app/ > seen &
@@ -116,16 +118,17 @@ fn release_the_recipes_pass_with_ten_seeds() {
 
 #[test]
 fn the_page_finds_its_bug() {
-    let [test, failure, crash, harness] = claimed("docs/recipes/testing.md");
+    let [test, failure, crash, harness] = marked_blocks("docs/recipes/testing.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("test_counter.py", &test);
     terminal.run("ios dev -- pytest -q");
     let (command, shown) = failure.strip_prefix("$ ").unwrap().split_once('\n').unwrap();
     let printed = terminal.run(&format!("! {command}"));
-    let ends = shown.lines().map(|line| line.split_once("s: ").map_or(line, |(_, after_time)| after_time));
-    // The summary depends on time: a slow run also meets a fault of a member.
-    let is_certain = |end: &&str| !["...", "faults (", "to find"].iter().any(|start| end.starts_with(start));
-    ends.filter(is_certain).for_each(|end| assert!(printed.contains(end), "{end}\n{printed}"));
+    let line_suffixes = shown.lines().map(|line| line.split_once("s: ").map_or(line, |(_, after_time)| after_time));
+    // The summary is not compared, because it depends on timing: during a slow run, a member also gets a fault.
+    let is_deterministic =
+        |suffix: &&str| !["...", "faults (", "to find"].iter().any(|start| suffix.starts_with(start));
+    line_suffixes.filter(is_deterministic).for_each(|suffix| assert!(printed.contains(suffix), "{suffix}\n{printed}"));
     terminal.write("crash", &crash);
     terminal.run("ios dev -- sh -e crash");
     terminal.start_server(harness.trim());
@@ -134,7 +137,7 @@ fn the_page_finds_its_bug() {
 
 #[test]
 fn release_the_page_runs_go_test_and_cargo_test() {
-    let [go, go_test, rust, cargo_test] = claimed("docs/recipes/testing.md");
+    let [go, go_test, rust, cargo_test] = marked_blocks("docs/recipes/testing.md");
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
     write("store_test.go", &go.replace("etcd/client/v3", "etcd/clientv3"));

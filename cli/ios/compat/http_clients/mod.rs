@@ -1,4 +1,4 @@
-//! Standard HTTP clients get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
+//! Standard HTTP clients get the same responses with TLS as without it. With TLS, most of them choose HTTP/2.
 
 use crate::{
     fixture::{Cluster, assert_success, certificates::write_certificates, eventually, http::get},
@@ -81,8 +81,8 @@ impl Client {
         let mut child = self.command(method, path, body).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let status_line = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
-        let words: Vec<&str> = status_line.split(' ').collect();
-        assert!(words[0].starts_with(self.version), "{status_line}: {self:?}");
+        let status_fields: Vec<&str> = status_line.split(' ').collect();
+        assert!(status_fields[0].starts_with(self.version), "{status_line}: {self:?}");
         let head = lines.by_ref().take_while(|line| !line.is_empty());
         let head = head.map(|line| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned())));
         let is_kept = |name: &str| !["date", "connection", "transfer-encoding"].contains(&name);
@@ -90,7 +90,7 @@ impl Client {
         let body = lines.take(if body == WATCH_REQUEST { 2 } else { usize::MAX }).collect::<Vec<_>>().join("\n");
         child.kill().unwrap();
         child.wait().unwrap();
-        HttpResponse { status: words[1].parse().unwrap(), headers, body }
+        HttpResponse { status: status_fields[1].parse().unwrap(), headers, body }
     }
 }
 
@@ -130,16 +130,18 @@ fn clients(cluster: &Cluster, certificate_files: &[String]) -> Vec<Client> {
     clients
 }
 
-/// Checks that every client gets the same answers as the first one.
+/// Checks that every client gets the same responses as the first one.
 fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
     for (method, path, body, status) in requests {
         for client in &clients[1..] {
-            // An election on a busy machine changes the term in the answers, so a difference counts only if it
+            // An election on a busy machine changes the term in the responses, so a difference counts only if it
             // persists.
-            let ask_both = || [&clients[0], client].map(|client| client.send_request(method, path, body));
-            let agreed = (0..3).map(|_| ask_both()).find(|[expected, got]| expected == got && got.status == *status);
-            let [expected, got] = agreed.unwrap_or_else(ask_both);
-            assert_eq!((got.status, &got), (*status, &expected), "{method} {path}: {client:?}");
+            let send_with_both = || [&clients[0], client].map(|client| client.send_request(method, path, body));
+            let agreed = (0..3)
+                .map(|_| send_with_both())
+                .find(|[expected, actual]| expected == actual && actual.status == *status);
+            let [expected, actual] = agreed.unwrap_or_else(send_with_both);
+            assert_eq!((actual.status, &actual), (*status, &expected), "{method} {path}: {client:?}");
         }
     }
 }

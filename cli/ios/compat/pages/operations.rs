@@ -1,11 +1,11 @@
 //! Tests of the documentation pages whose commands run on several machines.
 //!
-//! `claimed(page)` returns the code blocks that the page marks with the name of the running test, and
+//! `marked_blocks(page)` returns the code blocks that the page marks with the name of the running test, and
 //! `Terminal::follow` runs such a block.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
 use crate::{
-    fixture::pages::{claimed, read},
+    fixture::pages::{marked_blocks, read},
     network::Network,
 };
 
@@ -47,7 +47,7 @@ impl Site {
 
 #[test]
 fn security_page_maintains_certificates() {
-    let [renew, change_authorities, admit] = claimed("docs/operations/security.md");
+    let [renew, change_authorities, admit] = marked_blocks("docs/operations/security.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", &configuration());
     terminal.run("ios tls init --config ios.toml >> ios.toml && ios tls issue billing && cp -r tls first");
@@ -62,7 +62,7 @@ fn security_page_maintains_certificates() {
 
 #[test]
 fn maintenance_page_replaces_two_members() {
-    let [join, change] = claimed("docs/operations/maintenance.md");
+    let [join, change] = marked_blocks("docs/operations/maintenance.md");
     let mut site = Site::with_cluster();
     for id in [3, 4] {
         let mut machine = Terminal::open(&site.network);
@@ -81,7 +81,7 @@ fn maintenance_page_replaces_two_members() {
 
 #[test]
 fn disasters_page_replaces_lost_disks() {
-    let [replace, by_hand] = claimed("docs/operations/disasters.md");
+    let [replace, manual_steps] = marked_blocks("docs/operations/disasters.md");
     let mut site = Site::with_cluster();
     let lose_disk = "kill -9 $!; wait; rm -r /var/lib/ios";
     site.operator.run("disk() { ios member ls | grep '^n2 .* voter' | cut -c 1-12; }; first=$(disk)");
@@ -94,7 +94,7 @@ fn disasters_page_replaces_lost_disks() {
     site.machines[2].follow(&replace.replace(" --replace", ""));
     // Skip the expected lines that end in "ago". They describe the member that lost its disk, and vary between runs in
     // the elapsed time, in the wording of that time, and in the member's lag.
-    let lines = by_hand.lines().map(|line| if line.ends_with(" ago") { "..." } else { line });
+    let lines = manual_steps.lines().map(|line| if line.ends_with(" ago") { "..." } else { line });
     site.operator.follow(&lines.collect::<Vec<_>>().join("\n"));
     site.operator.run("ios health --wait && [ \"$(disk)\" != \"$second\" ]");
 }

@@ -1,11 +1,11 @@
 //! Runs the commands in `docs/start/ten-minutes.md` and in the documented recipes, each page on a cluster from `ios
 //! dev`.
 //!
-//! [`claimed`] returns the code blocks that a page marks with the name of the running test.
+//! [`marked_blocks`] returns the code blocks that a page marks with the name of the running test.
 
 use super::terminal::Terminal;
 use crate::{
-    fixture::pages::{claimed, read},
+    fixture::pages::{marked_blocks, read},
     network::Network,
     tools::tool,
 };
@@ -18,7 +18,7 @@ fn terminal_with_cluster() -> Terminal {
 
 #[test]
 fn ten_minutes_page_works() {
-    let [start, tour @ .., kill] = claimed::<8>("docs/start/ten-minutes.md");
+    let [start, tour @ .., kill] = marked_blocks::<8>("docs/start/ten-minutes.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.follow(&start);
     tour.iter().for_each(|block| terminal.follow(block));
@@ -29,7 +29,7 @@ fn ten_minutes_page_works() {
 
 #[test]
 fn locks_page_runs_a_command() {
-    let [lock, fenced] = claimed("docs/recipes/locks.md");
+    let [lock, fenced] = marked_blocks("docs/recipes/locks.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("backup.sh", "#!/bin/sh\nios count backup/ > holders\n");
     terminal.follow(&lock);
@@ -42,12 +42,12 @@ fn locks_page_runs_a_command() {
 
 #[test]
 fn cron_recipe_runs_the_job_once() {
-    let [crontab, trial] = claimed("docs/recipes/jobs.md");
+    let [crontab, demonstration] = marked_blocks("docs/recipes/jobs.md");
     let mut terminal = terminal_with_cluster();
-    terminal.follow(&trial);
+    terminal.follow(&demonstration);
     terminal.write("/usr/local/bin/backup", "#!/bin/sh\necho run >> runs\n");
     let job = crontab.trim().strip_prefix("0 3 * * *").unwrap();
-    // The user `cron` gets only the rights that the page lists.
+    // The user `cron` gets only the permissions that the page lists.
     terminal.run("echo secret | ios user add root && echo secret | ios user add cron --prefix backup/");
     terminal.run("ios role grant cron readwrite .ios/once-per/backup && ios auth enable");
     terminal.run(&format!("export IOS_USER=cron IOS_PASSWORD=secret; {job} & {job} && wait $! && {job}"));
@@ -56,7 +56,7 @@ fn cron_recipe_runs_the_job_once() {
 
 #[test]
 fn discovery_recipe_lists_the_live_servers() {
-    let blocks: [_; 3] = claimed("docs/recipes/watching.md");
+    let blocks: [_; 3] = marked_blocks("docs/recipes/watching.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("web-server", "#!/bin/sh\nexec sleep 600\n");
     blocks.iter().for_each(|block| terminal.follow(block));
@@ -66,7 +66,7 @@ fn discovery_recipe_lists_the_live_servers() {
 
 #[test]
 fn configuration_recipe_reloads_after_each_change() {
-    let [watch] = claimed("docs/recipes/watching.md");
+    let [watch] = marked_blocks("docs/recipes/watching.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("/usr/local/bin/systemctl", "#!/bin/sh\necho \"$* with $(cat app.conf)\" >> reloads\n");
     terminal.follow(&watch);
@@ -80,7 +80,7 @@ fn configuration_recipe_reloads_after_each_change() {
 
 #[test]
 fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
-    let [add, worker, work] = claimed("docs/recipes/jobs.md");
+    let [add, worker, work] = marked_blocks("docs/recipes/jobs.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("worker", &worker);
     terminal.follow(&add);
@@ -100,7 +100,7 @@ fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
 #[test]
 fn release_patroni_fails_over() {
     tool("patroni");
-    let [first, second, failover] = claimed("docs/recipes/kubernetes.md");
+    let [first, second, failover] = marked_blocks("docs/recipes/kubernetes.md");
     let network = Network::enter();
     let mut cluster = Terminal::open(&network);
     let mut terminal = Terminal::open_as_nobody(&network);

@@ -1,14 +1,14 @@
 //! Runs the examples on the reference pages in `docs/`. Examples that need more than one machine are left out.
 //!
-//! `claimed` returns the code blocks that a page marks with the name of the running test. `Terminal::follow` types a
-//! block into a shell, and checks the results.
+//! `marked_blocks` returns the code blocks that a page marks with the name of the running test. `Terminal::follow`
+//! types a block into a shell, and checks the results.
 
 use super::terminal::{SLOW_ELECTIONS, Terminal};
-use crate::{fixture::pages::claimed, network::Network};
+use crate::{fixture::pages::marked_blocks, network::Network};
 
 #[test]
 fn etcd_page_examples_work() {
-    let [grpc, json] = claimed("docs/reference/etcd.md");
+    let [grpc, json] = marked_blocks("docs/reference/etcd.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.follow(&grpc);
     terminal.follow(&json);
@@ -16,7 +16,7 @@ fn etcd_page_examples_work() {
 
 #[test]
 fn http_page_examples_work() {
-    let [readiness, transcript] = claimed("docs/reference/http.md");
+    let [readiness, transcript] = marked_blocks("docs/reference/http.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     assert_eq!(terminal.run(&readiness), "ok\n");
@@ -28,19 +28,19 @@ fn http_page_examples_work() {
 
 #[test]
 fn configuration_page_examples_work() {
-    let [commands] = claimed("docs/reference/configuration.md");
+    let [commands] = marked_blocks("docs/reference/configuration.md");
     Terminal::open(&Network::enter()).follow(&commands);
 }
 
 #[test]
 fn quorums_page_example_works() {
-    let [command] = claimed("docs/reference/consistency.md");
+    let [command] = marked_blocks("docs/reference/consistency.md");
     Terminal::open(&Network::enter()).follow(&command);
 }
 
 #[test]
 fn the_page_of_ios_quorum_works() {
-    let [file, transcript] = claimed("docs/reference/quorum.md");
+    let [file, transcript] = marked_blocks("docs/reference/quorum.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("plan.toml", &file);
     terminal.follow(&transcript);
@@ -48,7 +48,7 @@ fn the_page_of_ios_quorum_works() {
 
 #[test]
 fn monitoring_page_finds_a_dead_member() {
-    let [healthy, degraded] = claimed("docs/operations/monitoring.md");
+    let [healthy, degraded] = marked_blocks("docs/operations/monitoring.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.run(SLOW_ELECTIONS);
     terminal.start_cluster();
@@ -63,7 +63,7 @@ fn monitoring_page_finds_a_dead_member() {
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.
 #[test]
 fn console_page_shows_the_real_columns() {
-    let blocks: [_; 5] = claimed("docs/operations/console.md");
+    let blocks: [_; 5] = marked_blocks("docs/operations/console.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     terminal.run("ios watch jobs/ & ios lock migration -- sleep 600 &");
@@ -78,7 +78,7 @@ fn console_page_shows_the_real_columns() {
 
 #[test]
 fn console_page_exports_a_certificate() {
-    let [export] = claimed("docs/operations/console.md");
+    let [export] = marked_blocks("docs/operations/console.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.run("ios config example -n 3 > ios.toml && ios tls init --config ios.toml");
     // A reader of the page would type the password at a prompt. The test passes it as an option.
@@ -88,7 +88,7 @@ fn console_page_exports_a_certificate() {
 
 #[test]
 fn users_page_sets_a_lost_root_password() {
-    let [passwd] = claimed("docs/operations/users.md");
+    let [passwd] = marked_blocks("docs/operations/users.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.write("ios.toml", "[[member]]\nid = 0\npeer = \"127.0.0.1:7100\"\nclient = \"127.0.0.1:7200\"\n");
     terminal.follow("export IOS_CONFIG=ios.toml\nios serve --init\necho lost | ios user add root && ios auth enable");

@@ -1,7 +1,7 @@
 //! A shell into which a test types the code blocks of a documentation page.
 
 use crate::{
-    fixture::{IOS, Process, clean, doctor::LOAD_DIAGNOSTICS, eventually_within},
+    fixture::{IOS, Process, clean_environment, doctor::LOAD_DIAGNOSTICS, eventually_within},
     network::Network,
     tools::{search_path, tool},
 };
@@ -19,8 +19,8 @@ use tempfile::TempDir;
 /// Commands that contain one of these strings run until they are stopped, so they count as servers here. A person would
 /// run them in a second terminal.
 const SERVERS: [&str; 6] = ["ios dev", "ios serve", "ios watch", " --follow ", " --every ", "curl -N"];
-/// These commands only read. They are repeated until they print what the page shows, because a test types faster than
-/// background processes work.
+/// These commands only read. They are repeated until they print what the page shows, because a test enters commands
+/// much faster than a person, so that background processes may not have caught up yet.
 const READS: [&str; 8] =
     ["ios ls", "ios get", "ios count", "ios status", "ios doctor", "ios member ls", "cat ", "psql "];
 /// Commands that contain one of these strings print times, ids or log indexes. So their numbers are not compared.
@@ -33,7 +33,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 /// A command after which members wait longer before they start an election.
 pub const SLOW_ELECTIONS: &str = "export IOS_TIMING_ELECTION_TIMEOUT=3s";
 
-/// A `bash` in an empty directory. The shell has its own PID namespace, so all its descendants end when the shell ends.
+/// A `bash` in an empty directory. The shell has its own PID namespace, so all its descendants are killed when it
+/// exits.
 pub struct Terminal {
     shell: Process,
     directory: TempDir,
@@ -62,10 +63,10 @@ impl Terminal {
         for dir in SYSTEM_DIRECTORIES {
             fs::create_dir_all(root.join(&dir[1..])).unwrap();
         }
-        let programs = root.join("usr/local/bin");
-        fs::write(programs.join("ios"), "").unwrap();
-        clean(&mut unshare);
-        unshare.env("PATH", format!("{}:{}", programs.display(), search_path().display()));
+        let bin_directory = root.join("usr/local/bin");
+        fs::write(bin_directory.join("ios"), "").unwrap();
+        clean_environment(&mut unshare);
+        unshare.env("PATH", format!("{}:{}", bin_directory.display(), search_path().display()));
         unshare.env("HOME", root).env("TMPDIR", root).env("no_proxy", "*").env("NO_PROXY", "*");
         unshare.env("IOS_TIMEOUT", "20s").env("ETCDCTL_DIAL_TIMEOUT", "20s").env("ETCDCTL_COMMAND_TIMEOUT", "20s");
         // The mount makes `ios` reachable for users who may not enter its real directory. The outer `sh` does not
@@ -200,7 +201,7 @@ impl Drop for Terminal {
         // file while the directory is being deleted.
         drop(self.shell.0.stdin.take());
         if !thread::panicking() {
-            self.shell.end();
+            self.shell.wait_for_exit();
         }
     }
 }
@@ -218,7 +219,8 @@ fn is_server(command: &str) -> bool {
 }
 
 /// Returns the expected output, which is normally `page`. But under the load of other tests, `ios doctor` may report
-/// extra findings. If `printed` has such a finding, the result allows further findings and a different summary line.
+/// extra diagnostics. If `printed` has such a diagnostic, the result allows further diagnostics and a different summary
+/// line.
 fn allow_for_load(page: &str, printed: &str) -> String {
     if !LOAD_DIAGNOSTICS.iter().any(|diagnostic| printed.contains(diagnostic)) {
         return page.to_owned();
@@ -232,7 +234,7 @@ fn allow_for_load(page: &str, printed: &str) -> String {
 /// separate words, so that the values in JSON are masked one by one.
 fn words(text: &str, numbers_vary: bool) -> Vec<Vec<&str>> {
     let parts = |line| str::split(line, |letter: char| letter.is_whitespace() || (numbers_vary && letter == '"'));
-    // The id of a disk has eight hexadecimal digits, which can all be letters.
+    // The id of a data directory has eight hexadecimal digits, which can all be letters.
     let is_id = |word: &str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_number = |word: &str| {
         word.contains(|letter: char| letter.is_ascii_digit()) || is_id(word.trim_end_matches([',', '.', ':', ';']))

@@ -1,6 +1,8 @@
-//! A power loss at each write of a first start, a join, a restore and a takeover. The same command then goes on.
+//! Simulates a power loss at each write of a first start, a join, a restore and a takeover. Running the same command
+//! again must then succeed.
 //!
-//! Every state is checked in this process. The real command runs again on one state of each [`outline`].
+//! Every resulting state is checked inside the test process. The real command is slower, so it runs again on only one
+//! state of each [`outline`].
 
 use super::{
     DATA, DONE, Machine, SMALL_FILES, assert_safe, assert_safe_with_kills,
@@ -9,7 +11,7 @@ use super::{
     recording::{Recording, Running},
     require, require_keys, value_of, verify_writes,
 };
-use crate::fixture::{Cluster, IOS, Process, assert_success, clean, eventually};
+use crate::fixture::{Cluster, IOS, Process, assert_success, clean_environment, eventually};
 use iosdb_core::journal::identity_of;
 use iosdb_server::{Directory, Found};
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,8 +22,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// What a start decides by: the names, and the meaning of the identities. The files of the journal are left out, and
-/// of an unfinished disk all but the identity.
+/// Reduces a directory tree to what determines the behavior of the next start: the file names, and the decoded identity
+/// files. It leaves out the files of the journal, and everything in an unfinished `ios.tmp` except for the identity.
 fn outline(image: &Image) -> Vec<String> {
     let describe = |(path, content): (&std::path::PathBuf, &Option<Vec<u8>>)| match content {
         Some(bytes) if path.ends_with("identity") => Some(format!("{path:?} {:?}", identity_of(bytes))),
@@ -32,7 +34,7 @@ fn outline(image: &Image) -> Vec<String> {
 }
 
 /// Verifies every state, and returns the last one of each outline.
-fn states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<Image> {
+fn verify_states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<Image> {
     let mut distinct = BTreeMap::new();
     let mut count = 0;
     assert_safe(recording, |root, facts| {
@@ -46,7 +48,8 @@ fn states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), S
 }
 
 impl Machine {
-    /// Runs a member on `image`, with its log where a failing test shows it.
+    /// Writes `image` to the recorded directory, and starts a member on it. The log goes to `n0.log`, which a failing
+    /// test prints.
     fn start_on(&self, image: &Image, command: &mut Command) -> Process {
         write_image(&self.root, image);
         let log = fs::File::options().create(true).append(true).open(self.root.with_file_name("n0.log"));
@@ -65,24 +68,26 @@ impl Machine {
 }
 
 #[test]
-fn a_first_start_goes_on() {
+fn a_first_start_can_be_repeated_after_a_power_loss() {
     let (machine, mut recording) = Machine::new(SMALL_FILES);
     let mut serve = machine.command(&["serve", "--init", "--until-eof"]);
     let mut member = Running::start(&serve);
     put(&mut machine.client(), "a", &value_of("a"));
     member.acknowledge("a");
     recording.finish(member);
-    for image in states(
-        &recording,
-        |root, keys| if keys.is_empty() && is_blank(root) { Ok(()) } else { verify_writes(root, keys) },
-    ) {
+    for image in
+        verify_states(
+            &recording,
+            |root, keys| if keys.is_empty() && is_blank(root) { Ok(()) } else { verify_writes(root, keys) },
+        )
+    {
         let _member = machine.start_on(&image, &mut serve);
         put(&mut machine.client(), "b", b"");
     }
 }
 
 #[test]
-fn a_join_goes_on() {
+fn a_join_can_be_repeated_after_a_power_loss() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     put(&mut machine.client(), "a", &value_of("a"));
@@ -97,9 +102,9 @@ fn a_join_goes_on() {
     recording.finish(member);
     machine.cluster.kill(0);
     // Each attempt needs a cluster that has not added the member yet.
-    let alone = read_image(&machine.cluster.data(0));
-    for image in states(&recording, |root, _| if is_blank(root) { Ok(()) } else { open(root).map(drop) }) {
-        write_image(&machine.cluster.data(0), &alone);
+    let single_member_image = read_image(&machine.cluster.data(0));
+    for image in verify_states(&recording, |root, _| if is_blank(root) { Ok(()) } else { open(root).map(drop) }) {
+        write_image(&machine.cluster.data(0), &single_member_image);
         machine.cluster.start_member(0);
         let _member = machine.start_on(&image, &mut join);
         await_data(&machine.cluster);
@@ -110,7 +115,7 @@ fn a_join_goes_on() {
 }
 
 #[test]
-fn a_restore_goes_on() {
+fn a_restore_can_be_repeated_after_a_power_loss() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     let backup = machine.backup();
     let mut restore = machine.command(&["restore", &backup]);
@@ -121,7 +126,7 @@ fn a_restore_goes_on() {
     assert_safe_with_kills(recording.clone(), |recording| recording.run(&restore, DONE), verify);
     write_image(&machine.root, &Image::new());
     recording.run(&restore, DONE);
-    for image in states(&recording, verify) {
+    for image in verify_states(&recording, verify) {
         write_image(&machine.root, &image);
         assert_success(&restore.output().unwrap());
         require_keys(&machine.root, &genesis(), &["a"]).unwrap();
@@ -129,7 +134,7 @@ fn a_restore_goes_on() {
 }
 
 #[test]
-fn a_restore_for_ios_etcd_goes_on() {
+fn a_restore_for_ios_etcd_can_be_repeated_after_a_power_loss() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     let backup = machine.backup();
     let data = machine.root.join(DATA);
@@ -137,9 +142,12 @@ fn a_restore_for_ios_etcd_goes_on() {
     recording.run(&restore, DONE);
     let staged = read_image(&machine.root);
     let complete = fs::read(Directory::backup_path(&data)).unwrap();
-    let has_backup = |root: &Path| fs::read(Directory::backup_path(&root.join(DATA))).is_ok_and(|it| it == complete);
+    let has_backup =
+        |root: &Path| fs::read(Directory::backup_path(&root.join(DATA))).is_ok_and(|content| content == complete);
     let is_unstaged = |root: &Path, facts: &[&str]| facts.is_empty() && is_blank(root);
-    for image in states(&recording, |root, facts| require(has_backup(root) || is_unstaged(root, facts), "no backup")) {
+    for image in
+        verify_states(&recording, |root, facts| require(has_backup(root) || is_unstaged(root, facts), "no backup"))
+    {
         write_image(&machine.root, &image);
         assert_success(&restore.output().unwrap());
         assert_eq!(Directory::inspect(&data).unwrap(), Found::Backup);
@@ -150,7 +158,7 @@ fn a_restore_for_ios_etcd_goes_on() {
     let client = machine.cluster.client_address(0);
     let peer = machine.cluster.peer_address(0);
     let mut etcd = Command::new("env");
-    clean(&mut etcd);
+    clean_environment(&mut etcd);
     etcd.args(["IOS_JOURNAL_SEGMENT_BYTES=20480", "IOS_JOURNAL_SEGMENT_RECORDS=8", IOS, "etcd", "--data-dir"])
         .arg(&data);
     etcd.args(["listen", "advertise"].map(|flag| format!("--{flag}-client-urls=http://{client}")));
@@ -162,7 +170,7 @@ fn a_restore_for_ios_etcd_goes_on() {
     kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
     recording.finish(member);
     let configuration = Directory::open(&data).unwrap().genesis(&genesis());
-    for image in states(&recording, |root, _| match Directory::inspect(&root.join(DATA)) {
+    for image in verify_states(&recording, |root, _| match Directory::inspect(&root.join(DATA)) {
         Ok(Found::Backup) => require(has_backup(root), "the backup is torn"),
         _ => require_keys(root, &configuration, &["a"]),
     }) {
@@ -171,7 +179,8 @@ fn a_restore_for_ios_etcd_goes_on() {
     }
 }
 
-/// Checks that the new disk has the key, and that the old one is kept, and sealed. This undoes the takeover.
+/// Checks that the new data directory has the key, and that the old one still exists and is sealed. For the second
+/// check, this moves the old directory back into place, which undoes the takeover.
 fn require_taken_over(root: &Path) -> Result<(), String> {
     require_keys(root, &genesis(), &["a0"])?;
     let disk = Directory::disk_path(&root.join(DATA));
@@ -181,8 +190,8 @@ fn require_taken_over(root: &Path) -> Result<(), String> {
 }
 
 #[test]
-fn a_takeover_goes_on() {
-    let (mut machine, mut recording) = Machine::of(Cluster::prepare(2, SMALL_FILES));
+fn a_takeover_can_be_repeated_after_a_power_loss() {
+    let (mut machine, mut recording) = Machine::with_cluster(Cluster::prepare(2, SMALL_FILES));
     machine.cluster.start_member(1);
     let member = Running::start(&machine.command(&["serve", "--init", "--until-eof", "--id", "0"]));
     put(&mut machine.client(), "a0", &value_of("a0"));
@@ -191,11 +200,12 @@ fn a_takeover_goes_on() {
     recording.skip_crash_points();
     let takeover = |root: &Path| machine.cluster.command(&["recover", "takeover", root.join(DATA).to_str().unwrap()]);
     recording.run(&takeover(&machine.root), DONE);
-    let images = states(&recording, |root, facts| {
+    let images = verify_states(&recording, |root, facts| {
         let is_committed = !open(root)?.metadata().ancestry.ancestors.is_empty();
         if is_committed { require_taken_over(root) } else { require(facts.is_empty(), "the takeover is lost") }
     });
-    // Each command waits some seconds for the lost member, so they run side by side. They must not race for the port.
+    // Each command waits some seconds for the lost member, so the commands run in parallel. The test occupies the peer
+    // port, so that they do not race for it.
     let _occupant = std::net::TcpListener::bind(machine.cluster.peer_address(0)).unwrap();
     let repeat = |image| {
         let root = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
 //! Tests the real disk layer against power loss, in the manner of ALICE and CrashMonkey.
 //!
-//! `strace` records the system calls of the unmodified program `ios`, so no file operation can bypass the test. A
+//! `strace` records the system calls of the unmodified `ios` binary, so no file operation can bypass the test. A
 //! [model](file_system) replays each prefix of the calls, and drops changes that were not synced. The real code then
 //! opens each resulting directory, and must find everything that was acknowledged. Some tests also simulate a kill at
 //! each sync and then repeat the command, because the second process may mistake unsynced changes for durable ones.
@@ -44,10 +44,10 @@ struct Machine {
 
 impl Machine {
     fn new(settings: &str) -> (Self, Recording) {
-        Self::of(Cluster::prepare(1, settings))
+        Self::with_cluster(Cluster::prepare(1, settings))
     }
 
-    fn of(cluster: Cluster) -> (Self, Recording) {
+    fn with_cluster(cluster: Cluster) -> (Self, Recording) {
         let root = cluster.root.path().canonicalize().unwrap().join("recorded");
         let recording = Recording::new(&root);
         (Self { cluster, root }, recording)
@@ -255,7 +255,8 @@ fn the_first_backup_in_a_new_directory_is_durable() {
     });
 }
 
-/// Without this, a certificate could outlive the record of its serial number, and nobody could revoke it.
+/// Otherwise a certificate could survive a power loss without the record of its serial number, so that nobody could
+/// revoke it.
 #[test]
 fn certificates_and_their_revocation_are_durable() {
     let (machine, mut recording) = Machine::new("");
@@ -306,7 +307,9 @@ fn new_segments_and_backups_are_synced_in_chunks() {
     let (mut machine, mut recording) = Machine::new("");
     machine.cluster.start_member(0);
     let mut client = machine.client();
-    (0..22).for_each(|number| put(&mut client, &number.to_string(), &crate::fixture::backups::noise(number, 1 << 19)));
+    (0..22).for_each(|number| {
+        put(&mut client, &number.to_string(), &crate::fixture::backups::incompressible_bytes(number, 1 << 19))
+    });
     recording.run(&machine.cluster.command(&["backup", machine.root.join("backup").to_str().unwrap()]), None);
     assert!(recording.unsynced_bytes_max() < 10 << 20);
 }

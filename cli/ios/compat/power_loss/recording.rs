@@ -25,8 +25,9 @@ const RANDOM_STATES: usize = 2;
 #[derive(Clone)]
 struct Change {
     inode: Inode,
-    /// A sync of this inode settles the change. After a removal that is the parent: its sync hides the change for good.
-    settled_by: Inode,
+    /// The inode whose sync makes this change durable. That is normally `inode`. Once the file is removed, it is the
+    /// parent directory, because a durable removal hides the change permanently.
+    durable_by_sync_of: Inode,
     effect: Effect,
     thread: u32,
     /// The system call and its path, such as `rename data/identity`.
@@ -74,7 +75,7 @@ impl Running {
         fs::read_to_string(self.log.path()).unwrap()
     }
 
-    /// Notes that the user has just learned `fact`.
+    /// Records that `fact` has just been acknowledged to the user.
     pub fn acknowledge(&mut self, fact: &str) {
         self.acknowledgements.push((self.trace.as_file().metadata().unwrap().len() as usize, fact.to_owned()));
     }
@@ -105,10 +106,11 @@ impl Recording {
     /// Closes the standard input of a process, waits for its successful exit, and records its system calls.
     pub fn finish(&mut self, mut running: Running) {
         drop(running.process.0.stdin.take());
-        assert_eq!(running.process.end().0, Some(0), "{}", running.log());
+        assert_eq!(running.process.wait_for_exit().0, Some(0), "{}", running.log());
         let trace = fs::read_to_string(running.trace.path()).unwrap();
         strace::parse(&trace, self.end).iter().for_each(|call| self.add(call));
-        self.acknowledgements.extend(running.acknowledgements.into_iter().map(|(at, fact)| (self.end + at, fact)));
+        self.acknowledgements
+            .extend(running.acknowledgements.into_iter().map(|(position, fact)| (self.end + position, fact)));
         self.end += trace.len();
         let mut real = read_image(&self.root);
         real.retain(|path, _| !UNSYNCED.iter().any(|name| path.ends_with(name)));
@@ -165,7 +167,10 @@ impl Recording {
             ("unlink" | "unlinkat", [path]) => {
                 let removed = self.inode(path);
                 let parent = self.inode(path.parent().unwrap());
-                self.changes.iter_mut().filter(|it| it.settled_by == removed).for_each(|it| it.settled_by = parent);
+                self.changes
+                    .iter_mut()
+                    .filter(|change| change.durable_by_sync_of == removed)
+                    .for_each(|change| change.durable_by_sync_of = parent);
                 change_parent(self, path, Effect::Unlink(name(path)));
             }
             (_, [old, new]) if old.parent() == new.parent() => {
@@ -181,7 +186,8 @@ impl Recording {
         let offset = self.offsets.get_mut(&call.descriptor().0).expect("the process has opened the file");
         let effect = match &call.name[..] {
             "fsync" | "fdatasync" => {
-                let is_covered = |change: &&mut Change| change.settled_by == inode && change.made_at < call.began_at;
+                let is_covered =
+                    |change: &&mut Change| change.durable_by_sync_of == inode && change.made_at < call.began_at;
                 for change in self.changes.iter_mut().filter(is_covered) {
                     change.durable_at.get_or_insert(call.ended_at);
                 }
@@ -208,7 +214,7 @@ impl Recording {
         let description = format!("{} {}", call.name, path.display());
         self.changes.push(Change {
             inode,
-            settled_by: inode,
+            durable_by_sync_of: inode,
             effect,
             thread,
             description,
@@ -222,7 +228,9 @@ impl Recording {
     /// waking the event loop. Any other thread does so by exiting.
     fn check_completion(&mut self, thread: u32) {
         let unsynced = self.changes.iter().find(|change| change.thread == thread && change.durable_at.is_none());
-        self.early_completion = self.early_completion.take().or(unsynced.map(|change| change.description.clone()));
+        if self.early_completion.is_none() {
+            self.early_completion = unsynced.map(|change| change.description.clone());
+        }
     }
 }
 
@@ -240,37 +248,42 @@ impl Recording {
     /// So if a crash between two crash points can leave some state, a crash at the later point can leave that state
     /// too. And at the later point, the state is checked against at least the same acknowledged facts.
     fn crash_points(&self) -> BTreeSet<usize> {
-        let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
-        syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
+        let syncs =
+            self.changes.iter().filter_map(|change| change.durable_at.filter(|position| *position > change.made_at));
+        syncs.chain([self.end]).filter(|position| *position >= self.start).collect()
     }
 
     /// For each crash point, the recording of a process that was killed there. The killed process's unsynced changes
     /// stay in the page cache. Each step of the iterator also writes the page cache's state to the real directory, so
     /// that the next process starts from that state.
     pub fn kills(&self) -> impl Iterator<Item = Self> {
-        self.crash_points().into_iter().map(|at| {
-            let mut killed = Self { start: at, end: at + 1, ..self.clone() };
-            killed.changes.retain(|change| change.made_at < at);
-            killed.changes.iter_mut().for_each(|change| _ = change.durable_at.take_if(|durable_at| *durable_at >= at));
-            killed.acknowledgements.retain(|(position, _)| *position <= at);
-            killed.page_cache = killed.state(at, &BTreeMap::new());
+        self.crash_points().into_iter().map(|crash_point| {
+            let mut killed = Self { start: crash_point, end: crash_point + 1, ..self.clone() };
+            killed.changes.retain(|change| change.made_at < crash_point);
+            killed
+                .changes
+                .iter_mut()
+                .for_each(|change| _ = change.durable_at.take_if(|durable_at| *durable_at >= crash_point));
+            killed.acknowledgements.retain(|(position, _)| *position <= crash_point);
+            killed.page_cache = killed.state(crash_point, &BTreeMap::new());
             write_image(&self.root, &killed.page_cache.image());
             killed
         })
     }
 
     /// The state at a position. `survivals` gives the fate of some changes, by index. All other changes are kept.
-    fn state(&self, at: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
+    fn state(&self, position: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
         let mut state = FileSystem::default();
-        for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < at) {
+        for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < position) {
             state.apply(change.inode, &change.effect, survivals.get(&index).copied().unwrap_or(Survival::Kept));
         }
         state
     }
 
     /// The indexes of the changes that are made but not durable at a position.
-    fn unsynced(&self, at: usize) -> Vec<usize> {
-        let is_unsynced = |change: &Change| change.made_at < at && change.durable_at.is_none_or(|synced| synced >= at);
+    fn unsynced(&self, position: usize) -> Vec<usize> {
+        let is_unsynced =
+            |change: &Change| change.made_at < position && change.durable_at.is_none_or(|synced| synced >= position);
         (0..self.changes.len()).filter(|index| is_unsynced(&self.changes[*index])).collect()
     }
 
@@ -281,14 +294,14 @@ impl Recording {
     pub fn violations(&self, mut verify: impl FnMut(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
         // The states are written to a RAM file system for speed, because opening a data directory syncs it.
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let bad_state = self.crash_points().into_iter().find_map(|at| {
-            let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= at);
+        let bad_state = self.crash_points().into_iter().find_map(|crash_point| {
+            let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= crash_point);
             let facts: Vec<_> = acknowledged.map(|(_, fact)| &fact[..]).collect();
-            let unsynced = self.unsynced(at);
+            let unsynced = self.unsynced(crash_point);
             let mut seen = BTreeSet::new();
-            survival_patterns(unsynced.len(), at as u64).into_iter().find_map(|pattern| {
+            survival_patterns(unsynced.len(), crash_point as u64).into_iter().find_map(|pattern| {
                 let survivals = unsynced.iter().copied().zip(pattern).collect();
-                let image = Some(self.state(at, &survivals).image()).filter(|image| !seen.contains(image))?;
+                let image = Some(self.state(crash_point, &survivals).image()).filter(|image| !seen.contains(image))?;
                 write_image(directory.path(), &image);
                 seen.insert(image);
                 let error = verify(directory.path(), &facts).err()?;
@@ -319,7 +332,11 @@ impl Recording {
             }
             _ => 0,
         };
-        self.crash_points().into_iter().map(|at| self.unsynced(at).into_iter().map(bytes).sum()).max().unwrap()
+        self.crash_points()
+            .into_iter()
+            .map(|position| self.unsynced(position).into_iter().map(bytes).sum())
+            .max()
+            .unwrap()
     }
 }
 
@@ -337,7 +354,7 @@ fn survival_patterns(count: usize, seed: u64) -> BTreeSet<Vec<Survival>> {
         patterns.insert(pattern(&|index| index != chosen));
     }
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
-    let mut draw = |_| if rng.random_bool(0.25) { Survival::Lost } else { Survival::Torn(rng.random()) };
-    patterns.extend((0..RANDOM_STATES).map(|_| (0..count).map(&mut draw).collect()));
+    let mut random_survival = |_| if rng.random_bool(0.25) { Survival::Lost } else { Survival::Torn(rng.random()) };
+    patterns.extend((0..RANDOM_STATES).map(|_| (0..count).map(&mut random_survival).collect()));
     patterns
 }

@@ -1,6 +1,6 @@
 //! Runs a program under `strace`, and parses the system calls that it made.
 
-use crate::{fixture::clean, tools::tool};
+use crate::{fixture::clean_environment, tools::tool};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -27,14 +27,14 @@ pub struct Call {
     pub ended_at: usize,
 }
 
-/// A command that runs `program` and writes its system calls to the file `trace`.
-pub fn traced(program: &Command, trace: &Path) -> Command {
+/// A command that runs `command` under `strace`, and writes its system calls to the file `trace`.
+pub fn traced(command: &Command, trace: &Path) -> Command {
     let mut strace = tool("strace");
-    clean(&mut strace);
+    clean_environment(&mut strace);
     // `-y` prints the path of each file descriptor, and `-xx` prints all paths and data in hexadecimal.
     strace.args(["-f", "--seccomp-bpf", "-qq", "-y", "-xx", "-s", "16777216"]);
     strace.args(["-e", "signal=none", "-e", CALLS, "-e", SLOW_SYNCS, "-o"]).arg(trace);
-    strace.arg(program.get_program()).args(program.get_args());
+    strace.arg(command.get_program()).args(command.get_args());
     strace
 }
 
@@ -57,7 +57,7 @@ pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
             Some((_, tail)) => unfinished.remove(&thread).map(|(at, head)| (at, format!("{head}{tail}"))).unwrap(),
             None => (line_start, text.to_owned()),
         };
-        // A call has no result if the process ends during it.
+        // A call has no result if the process exits during it.
         let Some((call, result)) = text.rsplit_once(" = ") else { continue };
         let (name, arguments) = call.trim_end().trim_end_matches(')').split_once('(').unwrap();
         let result = if name.starts_with("exit") { "0" } else { result.split(['<', ' ']).next().unwrap() };

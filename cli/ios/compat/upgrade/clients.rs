@@ -98,9 +98,9 @@ impl Clients {
 
         let mut watch = cluster.command(old, &format!("watch --key app/count --from {} -o json", first.0));
         let watch = Process::start(watch.stdout(File::create(cluster.path("events")).unwrap()));
-        let locks = [("app/old-job", old), ("app/new-job", IOS.as_ref())].map(|(name, program)| {
+        let locks = [("app/old-job", old), ("app/new-job", IOS.as_ref())].map(|(name, binary)| {
             // `cat` runs until its input is closed.
-            let mut lock = cluster.command(program, &format!("lock {name} --ttl {}s -- cat", LOCK_TTL.as_secs()));
+            let mut lock = cluster.command(binary, &format!("lock {name} --ttl {}s -- cat", LOCK_TTL.as_secs()));
             let holder = Process::start(lock.stdin(Stdio::piped()));
             eventually("the lock is held", || cluster.ios(old, &format!("count {name}/")) == "1\n");
             (name, holder)
@@ -140,25 +140,29 @@ impl Clients {
 
         let events = || fs::read_to_string(cluster.path("events")).unwrap();
         eventually("the watch has caught up", || events().matches('\n').count() as u64 > writes);
-        for (line, n) in events().lines().zip(0u64..) {
+        for (line, expected_count) in events().lines().zip(0u64..) {
             let event: Value = serde_json::from_str(line).unwrap();
-            assert!(n <= writes && event["value"].as_str() == Some(&n.to_string()), "{n}: {line}");
+            assert!(
+                expected_count <= writes && event["value"].as_str() == Some(&expected_count.to_string()),
+                "{expected_count}: {line}"
+            );
         }
         assert_eq!(self.watch.0.try_wait().unwrap(), None, "the watch has ended");
 
         for (name, mut holder) in self.locks {
             assert_eq!(cluster.try_ios(IOS.as_ref(), &format!("lock {name} --try -- true")).0, 9, "{name} is free");
             drop(holder.0.stdin.take());
-            assert_eq!(holder.end().0, Some(0), "{name} was lost");
+            assert_eq!(holder.wait_for_exit().0, Some(0), "{name} was lost");
         }
         eprintln!("{writes} writes of the new client and {old_writes} of the old one, none failed, lost or repeated");
     }
 }
 
-/// Lets the clients of both versions grant, refresh and revoke leases, and pass a lock on. Also waits until a lease
-/// expires. Members that executed any of this differently would get different states, and one of them would stop.
-pub fn use_leases_and_locks(cluster: &Cluster, programs: [&Path; 2]) {
-    for (owner, other) in [(programs[0], programs[1]), (programs[1], programs[0])] {
+/// Lets the clients of both versions grant, refresh and revoke leases, and take a lock one after the other. Also waits
+/// until a lease expires. If members executed any of this differently, their states would diverge, and one of them
+/// would halt.
+pub fn use_leases_and_locks(cluster: &Cluster, binaries: [&Path; 2]) {
+    for (owner, other) in [(binaries[0], binaries[1]), (binaries[1], binaries[0])] {
         // This lease expires during the next steps. On a busy machine, that may be before its refresh.
         let expiring = cluster.ios(owner, "lease grant 2s");
         cluster.try_ios(owner, &format!("lease refresh {expiring}"));
@@ -170,13 +174,13 @@ pub fn use_leases_and_locks(cluster: &Cluster, programs: [&Path; 2]) {
         assert_eq!(cluster.try_ios(owner, "exists app/leased").0, 3, "the key has outlived its lease");
         cluster.ios(owner, "lock app/turn --try -- true");
     }
-    cluster.ios(programs[0], "put app/expiring value --ttl 1s");
-    eventually("the lease expires", || cluster.try_ios(programs[1], "exists app/expiring").0 == 3);
+    cluster.ios(binaries[0], "put app/expiring value --ttl 1s");
+    eventually("the lease expires", || cluster.try_ios(binaries[1], "exists app/expiring").0 == 3);
 }
 
 /// Sends member `id` the etcd transaction that Kubernetes uses to update an object. The member translates the
 /// transaction into a log entry, so that entry depends on the member's version. The value is so large that a link
-/// between members sends it in several pieces.
+/// between members sends it in several chunks.
 pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
     let key = STANDARD.encode(format!("app/object-{id}"));
     let modified = post(cluster, id, "range", &json!({ "key": key }))["kvs"][0]["mod_revision"].clone();
@@ -195,7 +199,7 @@ pub fn send_etcd_transaction(cluster: &Cluster, id: u8) {
 /// Calls a method of etcd's service `KV` in JSON, as the user `app`.
 fn post(cluster: &Cluster, id: u8, method: &str, body: &Value) -> Value {
     let address = cluster.members.get(id).client;
-    let [ca, certificate, key] = ROOT_FILES.map(|it| cluster.path(it));
+    let [ca, certificate, key] = ROOT_FILES.map(|name| cluster.path(name));
     let config = tls::client_config(&ca, Some((&certificate, &key)), b"http/1.1").unwrap();
     let session = tls::connect(config.into(), &address.to_string()).unwrap();
     let mut stream = rustls::StreamOwned::new(session, connect(address));

@@ -1,6 +1,6 @@
-//! Three members with TLS, which may run different versions of the program.
+//! A cluster of three members with TLS, which may run different versions of `ios`.
 
-use crate::fixture::{assert_success, clean, code_and_text, unique_loopback_address};
+use crate::fixture::{assert_success, clean_environment, code_and_text, unique_loopback_address};
 use iosdb_harness::{Addresses, LocalCluster, configuration};
 use std::{
     fs,
@@ -14,29 +14,29 @@ pub const SNAPSHOT_INTERVAL: u64 = 100;
 pub const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
 pub struct Cluster {
-    /// Declared before `root`, so that the processes end before their files are deleted.
+    /// Declared before `root`, so that the processes are killed before their files are deleted.
     pub members: LocalCluster,
     root: tempfile::TempDir,
 }
 
 impl Cluster {
     /// Writes the configuration and the certificates, but no data directory.
-    pub fn new(program: &Path) -> Self {
+    pub fn new(binary: &Path) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let mut members = LocalCluster::new(program, root.path());
+        let mut members = LocalCluster::new(binary, root.path());
         let addresses = [(); 3].map(|()| Addresses::on_host(unique_loopback_address()));
         addresses.iter().for_each(|member| _ = members.add(member.client));
         let config = configuration(&format!("[node]\nsnapshot_interval = {SNAPSHOT_INTERVAL}\n"), &addresses);
         fs::write(members.config(), &config).unwrap();
         fs::write(root.path().join("password"), PASSWORD).unwrap();
         let cluster = Self { members, root };
-        fs::write(cluster.members.config(), config + &cluster.ios(program, "tls init")).unwrap();
+        fs::write(cluster.members.config(), config + &cluster.ios(binary, "tls init")).unwrap();
         cluster
     }
 
-    pub fn start(&mut self, program: &Path) {
+    pub fn start(&mut self, binary: &Path) {
         self.members.start().unwrap();
-        self.ios(program, "health --wait");
+        self.ios(binary, "health --wait");
     }
 
     /// Stops all members. Fails if a member has already exited, for example because its state differed from that of the
@@ -54,9 +54,9 @@ impl Cluster {
 
     /// A command that uses the certificate of the user `root`. Its arguments are the words of `line`, and its standard
     /// input is [`PASSWORD`].
-    pub fn command(&self, program: &Path, line: &str) -> Command {
-        let mut command = Command::new(program);
-        clean(&mut command);
+    pub fn command(&self, binary: &Path, line: &str) -> Command {
+        let mut command = Command::new(binary);
+        clean_environment(&mut command);
         command.envs(["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().zip(ROOT_FILES));
         command.envs([("IOS_CONFIG", "ios.toml"), ("IOS_TIMEOUT", "20s")]).current_dir(&self.root);
         command.args(line.split_whitespace()).stdin(fs::File::open(self.path("password")).unwrap());
@@ -64,14 +64,14 @@ impl Cluster {
     }
 
     /// Runs a command that must succeed, and returns its standard output.
-    pub fn ios(&self, program: &Path, line: &str) -> String {
-        let output = self.command(program, line).output().unwrap();
+    pub fn ios(&self, binary: &Path, line: &str) -> String {
+        let output = self.command(binary, line).output().unwrap();
         assert_success(&output);
         String::from_utf8(output.stdout).unwrap()
     }
 
-    pub fn try_ios(&self, program: &Path, line: &str) -> (i32, String) {
-        code_and_text(&mut self.command(program, line))
+    pub fn try_ios(&self, binary: &Path, line: &str) -> (i32, String) {
+        code_and_text(&mut self.command(binary, line))
     }
 }
 

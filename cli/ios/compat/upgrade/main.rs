@@ -26,8 +26,8 @@ fn old_binary() -> PathBuf {
     path.into()
 }
 
-/// Starts three members of the old program, with TLS and the user `app`. Raises the cluster's level, which limits the
-/// kinds of log entries, to the highest one that the old program supports.
+/// Starts three members with the old binary, with TLS and the user `app`. Raises the cluster's feature level, which
+/// limits the kinds of log entries, to the highest one that the old binary supports.
 fn start_old_cluster(old: &Path) -> Cluster {
     let mut cluster = Cluster::new(old);
     cluster.members.members().iter().for_each(|member| member.format().unwrap());
@@ -38,28 +38,29 @@ fn start_old_cluster(old: &Path) -> Cluster {
     cluster
 }
 
-/// Restarts a member with another program. While it is stopped, the member misses so many writes that it needs the
+/// Restarts a member with another binary. While it is stopped, the member misses so many writes that it needs the
 /// snapshot of another member.
-fn replace_program(cluster: &mut Cluster, clients: &Clients, id: u8, program: &Path) {
-    // A member that has just sent a snapshot keeps its log for a while, and a quick restart then needs none.
+fn replace_binary(cluster: &mut Cluster, clients: &Clients, id: u8, binary: &Path) {
+    // A member that has just sent a snapshot keeps its log for a while, so that a member which restarts soon needs no
+    // snapshot. Therefore retry with longer and longer downtimes.
     let has_installed = [3, 10, 30, 90].into_iter().any(|intervals| {
         let member = cluster.members.get_mut(id);
         assert!(member.stop().unwrap().success(), "{}", member.log());
         (0..intervals).for_each(|_| clients.await_writes(cluster::SNAPSHOT_INTERVAL));
-        member.program = program.to_owned();
+        member.binary = binary.to_owned();
         member.start(&[], &[]).unwrap();
-        cluster.ios(program, "health --wait");
+        cluster.ios(binary, "health --wait");
         cluster.members.get_mut(id).log().contains("installed a peer's snapshot")
     });
     assert!(has_installed, "n{id} has installed no snapshot");
-    eprintln!("n{id} runs {} after {} writes", program.display(), clients.writes());
+    eprintln!("n{id} runs {} after {} writes", binary.display(), clients.writes());
 }
 
-/// Lets every member lead once, while all members take requests. So the old and the new program each execute log
-/// entries that the other program has written.
+/// Lets every member lead once, while all members receive requests. So the old and the new version each execute log
+/// entries that the other version has written.
 fn rotate_leadership(cluster: &Cluster, clients: &Clients, old: &Path) {
-    for (leader, program) in (0..3).zip([old, IOS.as_ref(), old]) {
-        let (code, text) = cluster.try_ios(program, &format!("transfer --to {leader}"));
+    for (leader, binary) in (0..3).zip([old, IOS.as_ref(), old]) {
+        let (code, text) = cluster.try_ios(binary, &format!("transfer --to {leader}"));
         assert!(code == 0 || text.contains("leads already"), "{text}");
         (0..3).for_each(|id| send_etcd_transaction(cluster, id));
         use_leases_and_locks(cluster, [old, IOS.as_ref()]);
@@ -82,16 +83,16 @@ fn a_rolling_upgrade_and_its_rollback_lose_nothing() {
     let mut cluster = start_old_cluster(old);
     let clients = Clients::start(&cluster, old);
     // A rollback must work until the cluster version is raised, even after all members have run the new binary.
-    for program in [new, old, new] {
+    for binary in [new, old, new] {
         for id in 0..3 {
-            replace_program(&mut cluster, &clients, id, program);
+            replace_binary(&mut cluster, &clients, id, binary);
             rotate_leadership(&cluster, &clients, old);
         }
     }
     assert_eq!(cluster.ios(new, "cluster upgrade"), format!("the cluster has level {NEWEST_FEATURE_LEVEL}\n"));
     rotate_leadership(&cluster, &clients, old);
-    // Each member reads a directory that both programs have written.
-    (0..3).for_each(|id| replace_program(&mut cluster, &clients, id, new));
+    // Each member restarts on a data directory that both versions have written to.
+    (0..3).for_each(|id| replace_binary(&mut cluster, &clients, id, new));
     clients.finish(&cluster);
     assert_permissions(&cluster);
     cluster.stop();

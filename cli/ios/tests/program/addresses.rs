@@ -31,7 +31,7 @@ fn malformed_endpoint_is_rejected() {
 }
 
 #[test]
-fn health_probe_tells_whether_one_member_is_ready() {
+fn health_probe_reports_whether_one_member_is_ready() {
     let mut cluster = Cluster::prepare(3, "");
     let metrics = format!("{}:7500", cluster.addresses[0]);
     let probe = |cluster: &Cluster, format: &str| {
@@ -91,8 +91,8 @@ fn id_is_required_if_the_configuration_lists_several_members() {
     cluster.edit_config(|text| text.replace(&cluster.addresses[0].to_string(), "192.0.2.1"));
     let data = cluster.root.path().join("new");
     for command in [&["init"][..], &["serve", "--init"], &["restore", "any.backup"]] {
-        let words = ["--id is missing", "has the address of n1", " --id 1"];
-        assert_command_rejected(cluster.command(command).arg("--data").arg(&data), 2, &words);
+        let expected_texts = ["--id is missing", "has the address of n1", " --id 1"];
+        assert_command_rejected(cluster.command(command).arg("--data").arg(&data), 2, &expected_texts);
         assert!(!fs::exists(&data).unwrap());
     }
     let (code, text) = code_and_text(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
@@ -102,17 +102,17 @@ fn id_is_required_if_the_configuration_lists_several_members() {
 #[test]
 fn move_to_an_unusable_address_is_rejected() {
     let cluster = Cluster::start(2, "");
-    let other = Cluster::start(1, "");
+    let other_cluster = Cluster::start(1, "");
     cluster.ios(&["health", "--wait"]);
-    other.leader();
+    other_cluster.leader();
     let before = cluster.ios(&["cluster", "show"]);
     for (flag, address, cause) in [
         ("--peer", "nowhere.invalid:7100".to_owned(), "cannot be resolved"),
         ("--peer", "0.0.0.0:7100".to_owned(), "nobody can connect"),
         ("--peer", cluster.client_address(1).to_string(), "its `client` address too"),
         ("--peer", cluster.http_address(1).to_string(), "n1 serves clients there"),
-        ("--client", other.peer_address(0).to_string(), "the `peer` port"),
-        ("--client", other.client_address(0).to_string(), "another cluster"),
+        ("--client", other_cluster.peer_address(0).to_string(), "the `peer` port"),
+        ("--client", other_cluster.client_address(0).to_string(), "another cluster"),
         ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
     ] {
         assert_command_rejected(&mut cluster.command(&["member", "move", "1", flag, &address]), 4, &[cause, "--force"]);
@@ -125,13 +125,13 @@ fn move_to_an_unusable_address_is_rejected() {
 fn member_is_not_added_with_an_unreachable_address() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["health", "--wait"]);
-    let new = cluster.add_machine();
-    let actual = cluster.client_address(new).to_string();
-    let advertised = format!("{}:7200", unique_loopback_address());
-    cluster.edit_config(|text| text.replace(&actual, &advertised));
-    cluster.start_new_disk(new, &["--listen-client", &actual]);
-    eventually("the new machine has joined the cluster", || cluster.log(new).contains("joined the cluster"));
-    assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
+    let new_member = cluster.add_machine();
+    let listen_address = cluster.client_address(new_member).to_string();
+    let advertised_address = format!("{}:7200", unique_loopback_address());
+    cluster.edit_config(|text| text.replace(&listen_address, &advertised_address));
+    cluster.start_new_disk(new_member, &["--listen-client", &listen_address]);
+    eventually("the new machine has joined the cluster", || cluster.log(new_member).contains("joined the cluster"));
+    assert!(!cluster.log(new_member).contains("is bootstrapped"), "{}", cluster.log(new_member));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
-    assert_command_rejected(&mut add, 4, &[&advertised, "nothing listens there"]);
+    assert_command_rejected(&mut add, 4, &[&advertised_address, "nothing listens there"]);
 }

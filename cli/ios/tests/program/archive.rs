@@ -3,7 +3,7 @@
 
 use crate::fixture::{
     Cluster, Process,
-    archive::{Archive, moment},
+    archive::{Archive, time_between_writes},
     code_and_text, eventually,
 };
 use iosdb_store::archive::Object;
@@ -31,23 +31,23 @@ fn history(cluster: &Cluster, archive: &Archive, options: &str) -> String {
 }
 
 #[test]
-fn compacted_values_come_back_from_the_archive() {
+fn compacted_values_can_be_read_from_the_archive() {
     let (mut cluster, archive) = start("");
-    let follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let writer = archive.follow(&cluster, FLUSH_OFTEN);
     cluster.ios(&["put", "conf/a", "second"]);
     cluster.ios(&["put", "leased", "1", "--ttl", "1h"]);
-    let before = moment();
+    let before = time_between_writes();
     let export = cluster.ios(&["export"]);
-    drop(follower);
+    drop(writer);
     cluster.ios(&["put", "conf/a", "third"]);
     cluster.kill(0);
     cluster.start_member(0);
-    let follower = archive.follow(&cluster, "--flush-every 50ms --every 1ms");
+    let writer = archive.follow(&cluster, "--flush-every 50ms --every 1ms");
     cluster.ios(&["put", "conf/b", "new"]);
     cluster.ios(&["compact", "6"]);
     archive.catch_up(&cluster);
     eventually("there are further bases", || archive.inspect(&cluster)["bases"].as_u64() > Some(2));
-    drop(follower);
+    drop(writer);
 
     archive.expect(&cluster, "backup inspect TARGET", 0, "whole and undamaged");
     archive.expect(&cluster, "get conf/a --at 3", 4, "compacted");
@@ -64,33 +64,33 @@ fn compacted_values_come_back_from_the_archive() {
     assert_eq!(history(&cluster, &archive, "conf/a"), "third second first");
     assert_eq!(history(&cluster, &archive, &format!("--prefix conf/ --from {before}")), "new third");
     assert_eq!(history(&cluster, &archive, "--prefix conf/ --to 5 --limit 1"), "third");
-    let new = archive.restore(3, &format!("--at {before}"));
-    assert_eq!(new.ios(&["ls"]), "conf/a, second\nleased, 1\n");
+    let restored_cluster = archive.restore(3, &format!("--at {before}"));
+    assert_eq!(restored_cluster.ios(&["ls"]), "conf/a, second\nleased, 1\n");
 }
 
 #[test]
-fn the_archive_goes_on_after_a_restore() {
+fn archiving_continues_after_a_restore() {
     let (mut cluster, archive) = start("");
-    let old = cluster.status(0).unwrap().cluster.unwrap();
-    let follower = archive.follow(&cluster, "--flush-every 50ms --timeout 3s");
+    let old_cluster_id = cluster.status(0).unwrap().cluster.unwrap();
+    let writer = archive.follow(&cluster, "--flush-every 50ms --timeout 3s");
     cluster.ios(&["put", "conf/a", "mistake"]);
     archive.catch_up(&cluster);
     cluster.kill(0);
-    let between = moment();
+    let time_between_clusters = time_between_writes();
     fs::remove_dir_all(cluster.data(0)).unwrap();
     let restore = format!("restore TARGET --at 2 --data {}", cluster.data(0).display());
-    let printed = archive.expect(&cluster, &restore, 0, &format!("source: the cluster {old}"));
+    let printed = archive.expect(&cluster, &restore, 0, &format!("source: the cluster {old_cluster_id}"));
     assert!(printed.contains("authentication is off"), "{printed}");
     cluster.start_member(0);
     archive.expect(&cluster, "put conf/a new", 0, "OK");
     archive.catch_up(&cluster);
-    drop(follower);
+    drop(writer);
     drop(archive.follow(&cluster, "--flush-every 50ms --keep-for 1ms"));
-    archive.expect(&cluster, "backup inspect TARGET", 0, &old.to_string());
-    for (options, value) in [("", "new"), ("--at 2", "first"), (&format!("--timeline {old}"), "mistake")] {
+    archive.expect(&cluster, "backup inspect TARGET", 0, &old_cluster_id.to_string());
+    for (options, value) in [("", "new"), ("--at 2", "first"), (&format!("--timeline {old_cluster_id}"), "mistake")] {
         archive.expect(&cluster, &format!("get conf/a --archive TARGET {options}"), 0, value);
     }
-    for at in [&between, "1000"] {
+    for at in [&time_between_clusters, "1000"] {
         archive.expect(&cluster, &format!("get conf/a --archive TARGET --at {at}"), 4, "between two timelines");
     }
     let history = history(&cluster, &archive, "conf/a");
@@ -100,23 +100,23 @@ fn the_archive_goes_on_after_a_restore() {
 #[test]
 fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_newest() {
     let (cluster, archive) = start("");
-    let (outsider, elsewhere) = start("");
+    let (unrelated_cluster, unrelated_archive) = start("");
     // High revisions, as after a restore or an import, do not make a cluster a successor.
-    elsewhere.expect(&outsider, "backup TARGET/", 0, "");
-    let other = elsewhere.restore(1, "");
+    unrelated_archive.expect(&unrelated_cluster, "backup TARGET/", 0, "");
+    let restored_cluster = unrelated_archive.restore(1, "");
     let create = "backup TARGET/ios-21000101T000000Z.backup";
     let restore = "restore TARGET --data new";
     archive.expect(&cluster, "backup TARGET/", 0, "");
     archive.expect(&cluster, create, 0, "");
     archive.expect(&cluster, restore, 4, "has a wrong date");
-    other.ios(&["put", "conf/a", "foreign"]);
-    archive.expect(&other, create, 0, "");
+    restored_cluster.ios(&["put", "conf/a", "foreign"]);
+    archive.expect(&restored_cluster, create, 0, "");
     archive.expect(&cluster, restore, 4, "Choose one with --timeline");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
     for line in [restore, "backup inspect TARGET"] {
         archive.expect(&cluster, line, 4, "Choose one with --timeline");
     }
-    archive.expect(&other, "backup --follow TARGET", 2, "was not restored from it");
+    archive.expect(&restored_cluster, "backup --follow TARGET", 2, "was not restored from it");
     let id = cluster.status(0).unwrap().cluster.unwrap();
     archive.expect(&cluster, &format!("get conf/a --archive TARGET --timeline {id}"), 0, "first");
 }
@@ -125,48 +125,50 @@ fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_ne
 fn a_restored_cluster_warns_until_it_is_archived_again() {
     let (cluster, archive) = start("");
     drop(archive.follow(&cluster, "--flush-every 50ms --warn-after 1s"));
-    let new = archive.restore(1, "");
-    let warns = || code_and_text(&mut new.command(&["doctor"])).1.contains("a backup is overdue");
+    let restored_cluster = archive.restore(1, "");
+    let warns = || code_and_text(&mut restored_cluster.command(&["doctor"])).1.contains("a backup is overdue");
     eventually("the cluster warns", warns);
-    let _follower = archive.follow(&new, FLUSH_OFTEN);
+    let _writer = archive.follow(&restored_cluster, FLUSH_OFTEN);
     eventually("the warning ends", || !warns());
 }
 
 #[test]
-fn a_drill_beside_the_archived_cluster_does_not_take_its_place() {
+fn restore_drill_does_not_supersede_the_archived_cluster() {
     let (cluster, archive) = start("");
-    let mut follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let mut writer = archive.follow(&cluster, FLUSH_OFTEN);
     let drill = archive.restore(1, "");
-    let _second = archive.follow(&drill, FLUSH_OFTEN);
+    let _drill_writer = archive.follow(&drill, FLUSH_OFTEN);
     eventually("the drill is archived", || objects(&archive).any(|(object, _)| object.end().revision.0 > 2));
-    moment();
+    time_between_writes();
     cluster.ios(&["put", "conf/a", "second"]);
-    follower.stop(rustix::process::Signal::TERM);
+    writer.stop(rustix::process::Signal::TERM);
     archive.expect(&cluster, "restore TARGET --data new", 4, "Choose one with --timeline");
 }
 
 #[test]
 fn a_corrupted_or_missing_segment_is_never_skipped() {
     let (cluster, archive) = start("");
-    let follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let writer = archive.follow(&cluster, FLUSH_OFTEN);
     for value in ["second", "third"] {
         cluster.ios(&["put", "conf/a", value]);
         archive.catch_up(&cluster);
     }
-    drop(follower);
+    drop(writer);
     let with_revision = |revision| {
         let has_revision = |object: &Object| match object {
-            Object::Segment(it) => it.start.revision.0 < revision && revision <= it.end.revision.0,
+            Object::Segment(segment) => segment.start.revision.0 < revision && revision <= segment.end.revision.0,
             Object::Base(_) => false,
         };
         objects(&archive).find(|(object, _)| has_revision(object)).unwrap().1
     };
     let segment = with_revision(3);
-    let other = fs::read(with_revision(4)).unwrap();
-    for (content, why) in [(&other[..], "is damaged"), (&fs::read(&segment).unwrap()[..30], "is cut off")] {
+    let other_segment_bytes = fs::read(with_revision(4)).unwrap();
+    for (content, reason) in
+        [(&other_segment_bytes[..], "is damaged"), (&fs::read(&segment).unwrap()[..30], "is cut off")]
+    {
         fs::write(&segment, content).unwrap();
         for line in ["backup inspect TARGET", "restore TARGET --id 0 --data new"] {
-            archive.expect(&cluster, line, 4, &format!("{} {why}", segment.display()));
+            archive.expect(&cluster, line, 4, &format!("{} {reason}", segment.display()));
         }
     }
     fs::remove_file(segment).unwrap();
@@ -174,15 +176,15 @@ fn a_corrupted_or_missing_segment_is_never_skipped() {
     archive.expect(&cluster, "restore TARGET --id 0 --data new", 4, "The last state before the gap is --at 2");
     archive.expect(&cluster, "history conf/a --archive TARGET", 0, "has a gap");
     assert!(!cluster.root.path().join("new").exists());
-    let _follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let _writer = archive.follow(&cluster, FLUSH_OFTEN);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "third");
     archive.expect(&cluster, "get conf/a --archive TARGET --at 3", 4, "it has a gap");
 }
 
 #[test]
-fn a_running_follower_replaces_a_corrupted_base() {
+fn running_archive_writer_replaces_a_corrupted_base() {
     let (cluster, archive) = start("");
-    let _follower = archive.follow(&cluster, "--flush-every 50ms --warn-after 1s");
+    let _writer = archive.follow(&cluster, "--flush-every 50ms --warn-after 1s");
     archive.survive_corrupted_bases(&cluster);
 }
 
@@ -190,14 +192,14 @@ fn a_running_follower_replaces_a_corrupted_base() {
 fn pruning_deletes_old_objects_and_no_other_file() {
     let (cluster, archive) = start("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));
-    let old: Vec<_> = objects(&archive).collect();
-    let notes = PathBuf::from(&archive.target).join("notes.base");
-    fs::write(&notes, "of somebody else").unwrap();
+    let old_objects: Vec<_> = objects(&archive).collect();
+    let unrelated_file = PathBuf::from(&archive.target).join("notes.base");
+    fs::write(&unrelated_file, "of somebody else").unwrap();
     cluster.ios(&["put", "conf/a", "second"]);
-    let follower = archive.follow(&cluster, "--flush-every 50ms --every 1s --keep-for 1s");
-    eventually("the old objects are gone", || old.iter().all(|(_, path)| !path.exists()));
-    drop(follower);
-    assert!(notes.exists());
+    let writer = archive.follow(&cluster, "--flush-every 50ms --every 1s --keep-for 1s");
+    eventually("the old objects are gone", || old_objects.iter().all(|(_, path)| !path.exists()));
+    drop(writer);
+    assert!(unrelated_file.exists());
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
 }
 
@@ -218,8 +220,8 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
     for line in ["put conf/b 1", "put conf/c 1"] {
         archive.expect(&cluster, line, 0, "OK");
     }
-    let mut follower = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --every 1ms"));
-    assert_eq!(follower.end().0, Some(2));
+    let mut writer = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --every 1ms"));
+    assert_eq!(writer.wait_for_exit().0, Some(2));
     assert_eq!(archive.expect(&cluster, "get --prefix conf/ --archive TARGET", 0, ""), "conf/a, lost\n");
 }
 
@@ -227,12 +229,12 @@ fn cluster_restarted_from_an_old_copy_of_its_data_does_not_corrupt_the_archive()
 #[test]
 fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
     let (cluster, archive) = start("");
-    let follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let writer = archive.follow(&cluster, FLUSH_OFTEN);
     let backup = "backup TARGET/ios-21000101T000000Z.backup";
     archive.expect(&cluster, backup, 0, "revision 2");
     cluster.ios(&["put", "conf/a", "second"]);
     archive.catch_up(&cluster);
-    drop(follower);
+    drop(writer);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "second");
     cluster.ios(&["put", "conf/a", "third"]);
     archive.expect(&cluster, backup, 0, "revision 4");
@@ -244,13 +246,13 @@ fn a_backup_with_a_later_date_is_ignored_if_the_archive_has_a_newer_state() {
 #[ignore = "nightly"]
 fn a_history_that_needs_several_replays_has_each_change_once() {
     let (cluster, archive) = start("");
-    let follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let writer = archive.follow(&cluster, FLUSH_OFTEN);
     fs::write(cluster.root.path().join("value"), vec![b'v'; 1_500_000]).unwrap();
     for _ in 0..96 {
         archive.expect(&cluster, "put conf/a --file value", 0, "OK");
     }
     archive.catch_up(&cluster);
-    drop(follower);
+    drop(writer);
     let text = archive.expect(&cluster, "history conf/a --archive TARGET", 0, "(1500000 bytes)");
     let revisions: Vec<u64> = text.lines().filter_map(|row| row.split(' ').next()?.parse().ok()).collect();
     assert_eq!(revisions, Vec::from_iter((2..=98).rev()));
@@ -259,18 +261,18 @@ fn a_history_that_needs_several_replays_has_each_change_once() {
 #[test]
 fn a_graceful_shutdown_stores_the_last_changes() {
     let (cluster, archive) = start("");
-    let mut follower = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --flush-every 1h"));
+    let mut writer = Process::start(&mut archive.command(&cluster, "backup --follow TARGET --flush-every 1h"));
     eventually("there is a base", || archive.inspect(&cluster)["bases"] == 1);
     cluster.ios(&["put", "conf/a", "last"]);
-    follower.stop(rustix::process::Signal::TERM);
+    writer.stop(rustix::process::Signal::TERM);
     archive.expect(&cluster, "get conf/a --archive TARGET", 0, "last");
 }
 
 #[test]
 #[cfg(not(feature = "backup-extras"))]
 fn a_build_without_s3_and_encryption_rejects_them_before_it_does_anything() {
-    // No member runs, so a command that connects first ends with another code.
-    let cluster = crate::fixture::backups::blank(1);
+    // No member runs, so a command that tried to connect first would exit with a different code.
+    let cluster = crate::fixture::backups::unformatted_cluster(1);
     let archive = Archive { target: "s3://bucket/ios".to_owned(), variables: Vec::new() };
     fs::write(cluster.root.path().join("encrypted"), "age-encryption.org/v1\n").unwrap();
     for line in [

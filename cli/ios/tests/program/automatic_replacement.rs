@@ -1,11 +1,11 @@
-//! `replace = "auto"`: a member that starts with an empty data directory automatically makes it the replacement of its
-//! lost disk, and never bootstraps a cluster.
+//! `replace = "auto"`: a member that starts with an empty data directory automatically replaces its lost one, and never
+//! bootstraps a cluster.
 
 use crate::{
     fixture::{
         Cluster, IOS, eventually,
         http::get,
-        members::{listed, voters},
+        members::{members_with_role, voters},
         shell, unique_loopback_address,
     },
     lost_disks::{assert_both_vote, lose_follower},
@@ -65,13 +65,14 @@ fn restarted_replacement_waits_for_a_quorum() {
     cluster.kill(third);
     cluster.start_member_with_setup(lost, REPLACE_AFTER_2S);
     cluster.await_role(lost, iosdb_core::message::ReportedRole::Learner);
-    // This time must not count, because only one member can tell that the old disk is silent.
+    // This second must not count towards `replace_after`, because no quorum is running that could confirm that the old
+    // data directory is unreachable.
     std::thread::sleep(Duration::from_secs(1));
     let started = Instant::now();
     cluster.start_member(third);
     cluster.await_log(lost, "which may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(2));
-    assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
+    assert_eq!((voters(&cluster), members_with_role(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
 }
 
 #[test]
@@ -112,13 +113,13 @@ fn members_without_any_data_wait_until_each_is_formatted() {
 }
 
 #[test]
-fn init_flag_is_refused_with_automatic_replacement() {
+fn init_flag_is_rejected_with_automatic_replacement() {
     let cluster = Cluster::prepare(3, AUTO);
     for data in [cluster.root.path().join("empty"), cluster.data(0)] {
-        let refused = cluster.command(&["serve", "--id", "0", "--init"]).arg("--data").arg(&data).output().unwrap();
-        let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(refused.status.code() == Some(2) && why.contains("--init cannot be used with replace"), "{why}");
-        assert!(why.contains(&format!(" init --id 0 --config {}", cluster.config().display())), "{why}");
+        let output = cluster.command(&["serve", "--id", "0", "--init"]).arg("--data").arg(&data).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.code() == Some(2) && stderr.contains("--init cannot be used with replace"), "{stderr}");
+        assert!(stderr.contains(&format!(" init --id 0 --config {}", cluster.config().display())), "{stderr}");
     }
     assert!(!cluster.root.path().join("empty").exists());
 }

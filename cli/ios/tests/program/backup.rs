@@ -3,8 +3,8 @@
 use crate::{
     fixture::{
         Cluster, IOS, assert_success,
-        backups::{blank, decompressed, delete_a_secret, has_no_secret, restored},
-        clean, eventually,
+        backups::{decompressed, delete_a_secret, has_no_secret, restored, unformatted_cluster},
+        clean_environment, eventually,
         pages::{lines, transcript},
     },
     locking::RunningCommand,
@@ -28,13 +28,13 @@ fn utf8(path: &Path) -> &str {
 }
 
 /// The standard output, standard error and exit code of a command.
-fn printed(output: Output) -> (String, String, i32) {
+fn decode_output(output: Output) -> (String, String, i32) {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
 fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
-    printed(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
+    decode_output(cluster.command(arguments).args(["--timeout", "15s"]).output().unwrap())
 }
 
 fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
@@ -46,11 +46,11 @@ fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
 /// Restores a member of `cluster`, whose data directory must not hold data yet.
 fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String, String, i32) {
     let mut command = cluster.command(&["restore", utf8(file), "--id", &id.to_string()]);
-    printed(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
+    decode_output(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
 }
 
 /// Takes a lock once, and returns its fencing token.
-fn token(cluster: &Cluster) -> u64 {
+fn next_fencing_token(cluster: &Cluster) -> u64 {
     let mut command = cluster.command(&["lock", "job"]);
     let output = command.args(["--", "sh", "-c", "echo $IOS_LOCK_TOKEN"]).output().unwrap();
     assert_success(&output);
@@ -58,54 +58,57 @@ fn token(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn restore_advises_starting_the_member_only_if_it_is_not_running() {
-    let old = Cluster::start(1, "");
-    old.ios(&["put", "a", "1"]);
-    let file = back_up(&old, &[]);
-    let mut new = blank(2);
-    new.start_member_with_setup(0, "export IOS_NODE_REPLACE=auto");
-    eventually("n0 waits for its data", || new.log(0).contains("this member waits"));
-    let (_, waiting, _) = restore(&new, 0, &file, &[]);
-    assert!(waiting.contains("continues by itself") && !waiting.contains("start this member"), "{waiting}");
-    let (_, stopped, _) = restore(&new, 1, &file, &[]);
-    assert!(stopped.contains("start this member: "), "{stopped}");
-    new.start_member(1);
-    new.leader();
-    assert_eq!(new.ios(&["get", "a"]), "1\n");
+fn restore_suggests_starting_the_member_only_if_it_is_not_running() {
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.ios(&["put", "a", "1"]);
+    let file = back_up(&old_cluster, &[]);
+    let mut new_cluster = unformatted_cluster(2);
+    new_cluster.start_member_with_setup(0, "export IOS_NODE_REPLACE=auto");
+    eventually("n0 waits for its data", || new_cluster.log(0).contains("this member waits"));
+    let (_, stderr_while_waiting, _) = restore(&new_cluster, 0, &file, &[]);
+    assert!(
+        stderr_while_waiting.contains("continues by itself") && !stderr_while_waiting.contains("start this member"),
+        "{stderr_while_waiting}"
+    );
+    let (_, stderr_while_stopped, _) = restore(&new_cluster, 1, &file, &[]);
+    assert!(stderr_while_stopped.contains("start this member: "), "{stderr_while_stopped}");
+    new_cluster.start_member(1);
+    new_cluster.leader();
+    assert_eq!(new_cluster.ios(&["get", "a"]), "1\n");
 }
 
 #[test]
 fn restored_cluster_continues_above_old_revisions_and_tokens() {
-    let old = Cluster::start_with_default_segments(3, "");
-    old.leader();
-    old.ios(&["put", "a", "1"]);
-    old.ios(&["put", "a", "2"]);
-    let token_before_backup = token(&old);
-    let file = back_up(&old, &[]);
+    let old_cluster = Cluster::start_with_default_segments(3, "");
+    old_cluster.leader();
+    old_cluster.ios(&["put", "a", "1"]);
+    old_cluster.ios(&["put", "a", "2"]);
+    let token_before_backup = next_fencing_token(&old_cluster);
+    let file = back_up(&old_cluster, &[]);
     // The old cluster keeps running.
-    old.ios(&["put", "a", "3"]);
-    let last_old_token = token(&old);
+    old_cluster.ios(&["put", "a", "3"]);
+    let last_old_token = next_fencing_token(&old_cluster);
     assert!(last_old_token > token_before_backup);
 
     // The new cluster can have different members from the old one.
-    let new = restored(5, &file, &[]);
-    assert_eq!(new.ios(&["get", "a"]), "2\n");
-    let (_, errors, exit) = ios(&new, &["watch", "--from", &token_before_backup.to_string()]);
-    assert!(exit != 0 && errors.contains("compacted"), "{errors}");
-    let first_new_token = token(&new);
+    let new_cluster = restored(5, &file, &[]);
+    assert_eq!(new_cluster.ios(&["get", "a"]), "2\n");
+    let (_, stderr, exit_code) = ios(&new_cluster, &["watch", "--from", &token_before_backup.to_string()]);
+    assert!(exit_code != 0 && stderr.contains("compacted"), "{stderr}");
+    let first_new_token = next_fencing_token(&new_cluster);
     assert!(first_new_token > last_old_token + (1 << 32) && first_new_token < 1 << 53, "{first_new_token}");
-    let clusters = [&old, &new].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
+    let clusters = [&old_cluster, &new_cluster].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
     assert_ne!(clusters[0], clusters[1]);
 }
 
 #[test]
-fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
+fn watch_exits_when_its_cluster_is_replaced_by_a_restore() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let mut watches =
-        [&["watch", "a"][..], &["watch", "a", "--exec", "true"]].map(|it| RunningCommand::start(&cluster, it));
+    let mut watches = [&["watch", "a"][..], &["watch", "a", "--exec", "true"]]
+        .map(|arguments| RunningCommand::start(&cluster, arguments));
     watches.iter().for_each(|watch| watch.wait_for_notice("watching from"));
     (0..3).for_each(|id| cluster.kill(id));
     for id in 0..3 {
@@ -120,24 +123,25 @@ fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
 }
 
 /// Grants a lease, and returns its id in hexadecimal.
-fn grant(cluster: &Cluster) -> String {
+fn grant_lease(cluster: &Cluster) -> String {
     cluster.ios(&["lease", "grant", "1000s"]).trim().to_owned()
 }
 
 #[test]
 fn tokens_and_lease_ids_increase_across_repeated_restores() {
-    let old = Cluster::start(1, "");
-    old.leader();
-    let token_and_lease_id = |cluster: &Cluster| [token(cluster), u64::from_str_radix(&grant(cluster), 16).unwrap()];
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.leader();
+    let token_and_lease_id =
+        |cluster: &Cluster| [next_fencing_token(cluster), u64::from_str_radix(&grant_lease(cluster), 16).unwrap()];
     let save = |cluster: &Cluster, name: &str| {
         token_and_lease_id(cluster);
-        let file = old.root.path().join(name);
+        let file = old_cluster.root.path().join(name);
         cluster.ios(&["backup", utf8(&file)]);
         file
     };
-    let older = save(&old, "older");
-    let newer = save(&old, "newer");
-    let mut last = token_and_lease_id(&old);
+    let older_backup = save(&old_cluster, "older");
+    let newer_backup = save(&old_cluster, "newer");
+    let mut last = token_and_lease_id(&old_cluster);
     let mut assert_increased = |cluster: &Cluster| {
         let next = token_and_lease_id(cluster);
         assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
@@ -145,12 +149,12 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     };
     // The cluster `standby` is restored first but started last. Its first revision must depend on the time of its
     // start, not on the time of the restore. The cluster `drill` stands for a rehearsal of a restore.
-    let mut standby = blank(1);
-    assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
-    let drill = restored(1, &newer, &[]);
+    let mut standby = unformatted_cluster(1);
+    assert_eq!(restore(&standby, 0, &older_backup, &[]).2, 0);
+    let drill = restored(1, &newer_backup, &[]);
     let drill_backup = save(&drill, "drill");
     assert_increased(&drill);
-    for file in [&older, &drill_backup, &drill_backup] {
+    for file in [&older_backup, &drill_backup, &drill_backup] {
         assert_increased(&restored(1, file, &[]));
     }
     standby.start_member(0);
@@ -162,48 +166,52 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     standby.kill(0);
     standby.start_member(0);
     standby.leader();
-    assert!((revision..revision + 10).contains(&token(&standby)));
+    assert!((revision..revision + 10).contains(&next_fencing_token(&standby)));
 }
 
 #[test]
 fn a_backup_whose_revision_is_ahead_of_the_clock_is_restored_with_a_warning() {
-    let old = Cluster::start(1, "");
-    old.leader();
-    let export = old.root.path().join("export");
-    let ahead = 1_u64 << 52;
-    fs::write(&export, old.ios(&["export"]).replace("\"revision\":1", &format!("\"revision\":{ahead}"))).unwrap();
-    old.ios(&["import", utf8(&export)]);
-    let file = back_up(&old, &[]);
-    let mut new = blank(1);
-    let (_, errors, exit) = restore(&new, 0, &file, &[]);
-    assert!(exit == 0 && errors.contains("warning: the clock of this machine"), "{errors}");
-    new.start_member(0);
-    new.leader();
-    assert!((ahead + (1 << 32)..1 << 53).contains(&token(&new)));
-    eventually("the member warns too", || new.log(0).contains("the clock of this machine"));
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.leader();
+    let export = old_cluster.root.path().join("export");
+    let future_revision = 1_u64 << 52;
+    fs::write(
+        &export,
+        old_cluster.ios(&["export"]).replace("\"revision\":1", &format!("\"revision\":{future_revision}")),
+    )
+    .unwrap();
+    old_cluster.ios(&["import", utf8(&export)]);
+    let file = back_up(&old_cluster, &[]);
+    let mut new_cluster = unformatted_cluster(1);
+    let (_, stderr, exit_code) = restore(&new_cluster, 0, &file, &[]);
+    assert!(exit_code == 0 && stderr.contains("warning: the clock of this machine"), "{stderr}");
+    new_cluster.start_member(0);
+    new_cluster.leader();
+    assert!((future_revision + (1 << 32)..1 << 53).contains(&next_fencing_token(&new_cluster)));
+    eventually("the member warns too", || new_cluster.log(0).contains("the clock of this machine"));
 }
 
 #[test]
 fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
-    let old = Cluster::start(1, "");
-    old.leader();
-    let lease = grant(&old);
-    old.ios(&["put", "plain", "1"]);
-    old.ios(&["put", "leased", "1", "--lease", &lease]);
-    let file = back_up(&old, &[]);
-    assert!(old.ios(&["backup", "inspect", utf8(&file)]).contains("leases    1, with 1 keys"));
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.leader();
+    let lease = grant_lease(&old_cluster);
+    old_cluster.ios(&["put", "plain", "1"]);
+    old_cluster.ios(&["put", "leased", "1", "--lease", &lease]);
+    let file = back_up(&old_cluster, &[]);
+    assert!(old_cluster.ios(&["backup", "inspect", utf8(&file)]).contains("leases    1, with 1 keys"));
 
-    let new = restored(1, &file, &[]);
-    assert_eq!(new.ios(&["get", "leased"]), "1\n");
-    assert_ne!(ios(&new, &["lease", "revoke", &lease]).2, 0, "the old lease id must be invalid");
-    let line: serde_json::Value = serde_json::from_str(new.ios(&["export"]).lines().nth(1).unwrap()).unwrap();
+    let new_cluster = restored(1, &file, &[]);
+    assert_eq!(new_cluster.ios(&["get", "leased"]), "1\n");
+    assert_ne!(ios(&new_cluster, &["lease", "revoke", &lease]).2, 0, "the old lease id must be invalid");
+    let line: serde_json::Value = serde_json::from_str(new_cluster.ios(&["export"]).lines().nth(1).unwrap()).unwrap();
     assert_eq!((&line["key"], &line["ttl_ns"]), (&"leased".into(), &1_000_000_000_000_u64.into()));
-    new.ios(&["lease", "revoke", line["lease"].as_str().unwrap()]);
-    assert_eq!(new.ios(&["ls"]), "plain, 1\n");
+    new_cluster.ios(&["lease", "revoke", line["lease"].as_str().unwrap()]);
+    assert_eq!(new_cluster.ios(&["ls"]), "plain, 1\n");
 
     assert_eq!(restored(1, &file, &["--drop-leases"]).ios(&["ls"]), "plain, 1\n");
-    let (_, errors, _) = restore(&blank(1), 0, &file, &["--drop-leases"]);
-    assert!(errors.contains("1 leases with 1 keys are left out"), "{errors}");
+    let (_, stderr, _) = restore(&unformatted_cluster(1), 0, &file, &["--drop-leases"]);
+    assert!(stderr.contains("1 leases with 1 keys are left out"), "{stderr}");
 }
 
 #[test]
@@ -215,21 +223,32 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     let compressed = fs::read(&file).unwrap();
     let intact = decompressed(&file);
     assert_eq!(intact.len() % 512, 32);
-    let corrupted = cluster.root.path().join("damaged.ios");
-    let assert_rejected = |content: &[u8], why: &str, case: &str| {
-        fs::write(&corrupted, content).unwrap();
-        let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&corrupted)]);
-        assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
+    let corrupted_file = cluster.root.path().join("damaged.ios");
+    let assert_rejected = |content: &[u8], reason: &str, case: &str| {
+        fs::write(&corrupted_file, content).unwrap();
+        let (_, stderr, exit_code) = ios(&cluster, &["backup", "inspect", utf8(&corrupted_file)]);
+        assert!(exit_code == 4 && stderr.contains(reason), "{case}: {stderr}");
     };
-    // The first line of a backup is its header. `head` is the length of that line, including its newline.
-    let head = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+    // The first line of a backup is its header. The length includes the newline.
+    let header_length = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let end = intact.len();
-    for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
+    for offset in [
+        0,
+        header_length / 2,
+        header_length - 2,
+        header_length,
+        header_length + 4,
+        header_length + 60,
+        (header_length + end) / 2,
+        end - 33,
+        end - 32,
+        end - 1,
+    ] {
         let mut content = intact.clone();
         content[offset] ^= 1;
         assert_rejected(&content, " is ", &format!("byte {offset} of {end}"));
     }
-    for length in [0, 1, head - 1, head, head + 1, end - 200, end - 33, end - 32, end - 1] {
+    for length in [0, 1, header_length - 1, header_length, header_length + 1, end - 200, end - 33, end - 32, end - 1] {
         assert_rejected(&intact[..length], " is ", &format!("{length} of {end} bytes"));
     }
     for offset in [0, 20, compressed.len() - 5, compressed.len() - 1] {
@@ -240,53 +259,60 @@ fn a_corrupted_or_incomplete_file_is_rejected_wherever_the_corruption_is() {
     }
     assert_rejected(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
     assert_rejected(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
-    let (_, errors, exit) = ios(&cluster, &["import", utf8(&file)]);
-    assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
+    let (_, stderr, exit_code) = ios(&cluster, &["import", utf8(&file)]);
+    assert!(exit_code == 4 && stderr.contains("see `ios restore --help`"), "{stderr}");
 
-    // Restoring a damaged file creates no data directory.
-    let new = blank(1);
-    fs::write(&corrupted, &intact[..end - 1]).unwrap();
-    let (_, errors, exit) = restore(&new, 0, &corrupted, &[]);
-    assert!(exit == 4 && errors.contains("is cut off: its end is missing") && !new.data(0).exists(), "{errors}");
+    // Restoring a corrupted file creates no data directory.
+    let new_cluster = unformatted_cluster(1);
+    fs::write(&corrupted_file, &intact[..end - 1]).unwrap();
+    let (_, stderr, exit_code) = restore(&new_cluster, 0, &corrupted_file, &[]);
+    assert!(
+        exit_code == 4 && stderr.contains("is cut off: its end is missing") && !new_cluster.data(0).exists(),
+        "{stderr}"
+    );
     // A backup may overwrite only another backup.
-    let (_, errors, exit) = ios(&cluster, &["backup", utf8(&cluster.config())]);
-    assert!(exit == 2 && errors.contains("exists and is not a backup"), "{errors}");
+    let (_, stderr, exit_code) = ios(&cluster, &["backup", utf8(&cluster.config())]);
+    assert!(exit_code == 2 && stderr.contains("exists and is not a backup"), "{stderr}");
 }
 
 #[test]
 fn members_with_different_initial_states_do_not_bootstrap() {
-    let old = Cluster::start(1, "");
-    old.leader();
-    old.ios(&["put", "a", "1"]);
-    let first = old.root.path().join("first.ios");
-    fs::rename(back_up(&old, &[]), &first).unwrap();
-    old.ios(&["put", "a", "2"]);
-    let second = back_up(&old, &[]);
+    let old_cluster = Cluster::start(1, "");
+    old_cluster.leader();
+    old_cluster.ios(&["put", "a", "1"]);
+    let first_backup = old_cluster.root.path().join("first.ios");
+    fs::rename(back_up(&old_cluster, &[]), &first_backup).unwrap();
+    old_cluster.ios(&["put", "a", "2"]);
+    let second_backup = back_up(&old_cluster, &[]);
 
     // The last member is either restored from a different backup, or formatted with `ios init`.
     for is_restored in [true, false] {
-        let mut new = blank(3);
-        assert_eq!([0, 1].map(|id| restore(&new, id, &first, &[]).2), [0, 0]);
-        let (_, errors, exit) = restore(&new, 0, &second, &[]);
-        assert!(exit == 2 && errors.contains("holds a member's data already, so nothing was restored"), "{errors}");
+        let mut new_cluster = unformatted_cluster(3);
+        assert_eq!([0, 1].map(|id| restore(&new_cluster, id, &first_backup, &[]).2), [0, 0]);
+        let (_, stderr, exit_code) = restore(&new_cluster, 0, &second_backup, &[]);
+        assert!(
+            exit_code == 2 && stderr.contains("holds a member's data already, so nothing was restored"),
+            "{stderr}"
+        );
         if is_restored {
-            assert_eq!(restore(&new, 2, &second, &[]).2, 0);
+            assert_eq!(restore(&new_cluster, 2, &second_backup, &[]).2, 0);
         } else {
-            let init = new.command(&["init", "--id", "2"]).arg("--data").arg(new.data(2)).output().unwrap();
+            let init =
+                new_cluster.command(&["init", "--id", "2"]).arg("--data").arg(new_cluster.data(2)).output().unwrap();
             assert_success(&init);
         }
-        new.start_member(0);
-        new.start_member(2);
+        new_cluster.start_member(0);
+        new_cluster.start_member(2);
         let rejection = "they were not all restored from the same backup";
-        eventually("a member is refused", || [0, 2].iter().any(|id| new.log(*id).contains(rejection)));
-        [0, 2].iter().for_each(|id| new.kill(*id));
+        eventually("a member is refused", || [0, 2].iter().any(|id| new_cluster.log(*id).contains(rejection)));
+        [0, 2].iter().for_each(|id| new_cluster.kill(*id));
 
         // The mistake can be corrected, because the cluster has not bootstrapped.
-        fs::remove_dir_all(new.data(2)).unwrap();
-        assert_eq!(restore(&new, 2, &first, &[]).2, 0);
-        (0..3).for_each(|id| new.start_member(id));
-        new.leader();
-        assert_eq!(new.ios(&["get", "a"]), "1\n");
+        fs::remove_dir_all(new_cluster.data(2)).unwrap();
+        assert_eq!(restore(&new_cluster, 2, &first_backup, &[]).2, 0);
+        (0..3).for_each(|id| new_cluster.start_member(id));
+        new_cluster.leader();
+        assert_eq!(new_cluster.ios(&["get", "a"]), "1\n");
     }
 }
 
@@ -301,9 +327,9 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     cluster.kill(leader);
     let file = back_up(&cluster, &[]);
     let keys = |file: &Path| -> u64 {
-        let (text, errors, _) = ios(&cluster, &["backup", "inspect", utf8(file), "--json"]);
-        let shown: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{errors}"));
-        shown["keys"].as_u64().unwrap()
+        let (text, stderr, _) = ios(&cluster, &["backup", "inspect", utf8(file), "--json"]);
+        let summary: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{stderr}"));
+        summary["keys"].as_u64().unwrap()
     };
     assert_eq!(keys(&file), 100);
     cluster.start_member(leader);
@@ -314,14 +340,14 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     let file = cluster.root.path().join("other.ios");
     let mut command = cluster.command(&["backup", utf8(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
-    let part = file.with_file_name(format!("other.ios.{}.part", backup.id()));
+    let partial_file = file.with_file_name(format!("other.ios.{}.part", backup.id()));
     let mut sender = None;
     eventually("the backup begins or ends", || {
         let mut line = String::new();
-        let read = fs::File::open(&part)
-            .and_then(|part| BufReader::new(flate2::read::GzDecoder::new(part)).read_line(&mut line));
-        let head: Option<serde_json::Value> = read.ok().and_then(|_| serde_json::from_str(&line).ok());
-        sender = head.and_then(|head| head["member"].as_u64());
+        let read = fs::File::open(&partial_file)
+            .and_then(|partial_file| BufReader::new(flate2::read::GzDecoder::new(partial_file)).read_line(&mut line));
+        let header: Option<serde_json::Value> = read.ok().and_then(|_| serde_json::from_str(&line).ok());
+        sender = header.and_then(|header| header["member"].as_u64());
         sender.is_some() || backup.try_wait().unwrap().is_some()
     });
     if let Some(sender) = sender {
@@ -343,8 +369,9 @@ fn stale_backup_works_without_a_quorum() {
     cluster.kill(0);
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
-    let (_, errors, exit) = printed(cluster.command(&["backup", utf8(&file), "--timeout", "1s"]).output().unwrap());
-    assert!(exit == 6 && errors.contains("With --stale, a backup needs no quorum"), "{exit}: {errors}");
+    let (_, stderr, exit_code) =
+        decode_output(cluster.command(&["backup", utf8(&file), "--timeout", "1s"]).output().unwrap());
+    assert!(exit_code == 6 && stderr.contains("With --stale, a backup needs no quorum"), "{exit_code}: {stderr}");
     assert!(!file.exists());
     cluster.ios(&["backup", utf8(&file), "--stale"]);
     assert_eq!(restored(1, &file, &[]).ios(&["get", "a"]), "1\n");
@@ -381,25 +408,25 @@ fn a_new_backup_is_kept_although_others_have_later_dates() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let (output, exit) = shell(
+    let (output, exit_code) = shell(
         &cluster,
         "mkdir series; cd series; IOS backup b --keep 1; id=$(ls | cut -d- -f3); \
          touch b-20010101T000000Z-$id b-29990101T000000Z-$id; IOS backup b --keep 1; \
          test ! -e b-20010101T000000Z-$id; test -e b-29990101T000000Z-$id; IOS backup inspect b-20*",
     );
-    assert!(exit == 0 && output.contains("has a later date"), "{output}");
+    assert!(exit_code == 0 && output.contains("has a later date"), "{output}");
 }
 
 #[test]
 fn a_corrupted_backup_does_not_count_as_kept() {
     let cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
-    let (output, exit) = shell(
+    let (output, exit_code) = shell(
         &cluster,
         "mkdir series; cd series; IOS backup b --keep 2; id=$(ls | cut -d- -f3); mv b-* b-20010101T000000Z-$id; \
          head -c 100 b-2001* > b-20020101T000000Z-$id; IOS backup b --keep 2; IOS backup inspect b-2001*",
     );
-    assert!(exit == 0 && output.contains("is cut off"), "{output}");
+    assert!(exit_code == 0 && output.contains("is cut off"), "{output}");
 }
 
 fn names(directory: &Path) -> Vec<String> {
@@ -407,16 +434,16 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 /// Runs a shell command line in the cluster's directory, and returns its output and exit code. In the line, `IOS`
-/// stands for the program.
+/// stands for the binary under test.
 fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
     // A failure of `ios` must fail the script, even inside a pipeline. `sh` might lack `pipefail`, so a marker file
     // records the failure.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
-    let (output, errors, exit) = printed(shell.args(["-ec", &script]).output().unwrap());
-    (output + &errors, exit)
+    let (output, stderr, exit_code) = decode_output(shell.args(["-ec", &script]).output().unwrap());
+    (output + &stderr, exit_code)
 }
 
 #[test]
@@ -427,9 +454,9 @@ fn a_backup_holds_no_deleted_value() {
     delete_a_secret(&cluster);
     assert!(has_no_secret(&back_up(&cluster, &[])));
     cluster.kill(0);
-    let (output, exit) = shell(&cluster, "IOS recover seal n0; IOS recover build n0 --to - > recovered");
+    let (output, exit_code) = shell(&cluster, "IOS recover seal n0; IOS recover build n0 --to - > recovered");
     let recovered = cluster.root.path().join("recovered");
-    assert!(exit == 0 && has_no_secret(&recovered), "{output}");
+    assert!(exit_code == 0 && has_no_secret(&recovered), "{output}");
     assert_eq!(restored(1, &recovered, &[]).ios(&["ls"]), "a, 1\n");
 }
 
@@ -451,10 +478,10 @@ fn backups_go_through_streams_and_links() {
         "IOS backup link; IOS backup link; test -L link; IOS backup inspect directory/real",
         "IOS backup - | tee piped | IOS restore - --id 0 --data new; IOS backup inspect piped",
     ] {
-        let (output, exit) = shell(&cluster, line);
-        assert!(exit == 0 && output.contains("whole and undamaged"), "{line}: {output}");
+        let (output, exit_code) = shell(&cluster, line);
+        assert!(exit_code == 0 && output.contains("whole and undamaged"), "{line}: {output}");
     }
-    for (line, why) in [
+    for (line, reason) in [
         ("IOS backup missing/directory/", "cannot make the directory"),
         ("IOS backup gs://bucket", "neither a local path nor"),
         ("IOS backup - --follow", "Specify a directory"),
@@ -464,8 +491,8 @@ fn backups_go_through_streams_and_links() {
         ("IOS backup inspect directory", "Give the path of a backup file"),
         ("head -c 200 piped | IOS backup inspect -", "standard input is cut off"),
     ] {
-        let (output, exit) = shell(&cluster, line);
-        assert!(exit != 0 && output.contains(why), "{line}: {output}");
+        let (output, exit_code) = shell(&cluster, line);
+        assert!(exit_code != 0 && output.contains(reason), "{line}: {output}");
     }
     assert!(names(root).iter().all(|name| !name.starts_with('-') && !name.ends_with(".part")));
 }
@@ -507,12 +534,12 @@ fn interrupted_backup_leaves_no_partial_file() {
 /// part restores a cluster from it.
 #[test]
 fn backup_page_commands_work() {
-    let old = Cluster::start(3, "");
-    old.leader();
+    let old_cluster = Cluster::start(3, "");
+    old_cluster.leader();
     let root = tempfile::tempdir().unwrap();
     let run = |cluster: &Cluster, command: &str| {
         let mut shell = Command::new("sh");
-        clean(&mut shell);
+        clean_environment(&mut shell);
         let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());
         shell.env("PATH", path).env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s");
         let output = shell.args(["-c", &format!("exec 2>&1\n{command}")]).current_dir(root.path()).output().unwrap();
@@ -524,22 +551,23 @@ fn backup_page_commands_work() {
     let is_stable = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit()) || word.len() == 1;
     let stable_words = |text: &str| text.split_whitespace().filter(is_stable).collect::<Vec<_>>().join(" ");
     for (command, expected) in transcript(PAGE) {
-        assert_eq!(stable_words(&run(&old, &command)), stable_words(&expected), "{command}");
+        assert_eq!(stable_words(&run(&old_cluster, &command)), stable_words(&expected), "{command}");
     }
 
-    let mut new = blank(3);
-    fs::copy(new.config(), root.path().join("ios.toml")).unwrap();
+    let mut new_cluster = unformatted_cluster(3);
+    fs::copy(new_cluster.config(), root.path().join("ios.toml")).unwrap();
     let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
     let [periodic_backup, restore, _serve, ..] = commands[..] else {
         panic!("the page has unexpected commands: {commands:?}")
     };
     for id in 0..3 {
-        let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new.data(id)));
-        run(&new, &line);
-        new.start_member(id);
+        let line =
+            restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new_cluster.data(id)));
+        run(&new_cluster, &line);
+        new_cluster.start_member(id);
     }
-    new.leader();
-    assert_eq!(new.ios(&["get", "greeting"]), "hello\n");
+    new_cluster.leader();
+    assert_eq!(new_cluster.ios(&["get", "greeting"]), "hello\n");
     let periodic_backup = periodic_backup.replace("/var/backups/ios/", "");
     let help_arguments = periodic_backup.split_whitespace().skip(1).chain(["--help"]);
     assert_success(&Command::new(IOS).args(help_arguments).output().unwrap());
@@ -556,7 +584,7 @@ fn cluster_with_large_value() -> Cluster {
 /// Runs `ios` with the arguments of `command`, under a limit on the size of the files that it writes (`ulimit -f`).
 fn run_with_size_limit(command: &Command) -> Output {
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     shell.args(["-c", r#"ulimit -c 0; ulimit -f 20; exec "$0" "$@""#, IOS]).args(command.get_args()).output().unwrap()
 }
 
@@ -564,9 +592,9 @@ fn run_with_size_limit(command: &Command) -> Output {
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
     let cluster = cluster_with_large_value();
     let directory = tempfile::tempdir().unwrap();
-    let (_, errors, exit) =
-        printed(run_with_size_limit(&cluster.command(&["backup", utf8(&directory.path().join("x"))])));
-    assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
+    let (_, stderr, exit_code) =
+        decode_output(run_with_size_limit(&cluster.command(&["backup", utf8(&directory.path().join("x"))])));
+    assert!(exit_code == 1 && stderr.contains("File too large"), "{exit_code}: {stderr}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
@@ -578,13 +606,13 @@ fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
-    let (_, errors, exit) = ios(&cluster, &["backup", ptsname(&terminal, Vec::new()).unwrap().to_str().unwrap()]);
-    assert!(exit == 2 && errors.contains("is a terminal"), "{exit}: {errors}");
+    let (_, stderr, exit_code) = ios(&cluster, &["backup", ptsname(&terminal, Vec::new()).unwrap().to_str().unwrap()]);
+    assert!(exit_code == 2 && stderr.contains("is a terminal"), "{exit_code}: {stderr}");
     cluster.ios(&["backup", "/dev/null"]);
 }
 
 #[test]
-fn waiting_lock_leader_and_register_commands_end_when_their_cluster_is_replaced_by_a_restore() {
+fn waiting_lock_leader_and_register_commands_exit_when_their_cluster_is_replaced_by_a_restore() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -617,38 +645,42 @@ fn waiting_lock_leader_and_register_commands_end_when_their_cluster_is_replaced_
 }
 
 #[test]
-fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
-    let old = cluster_with_large_value();
-    let mut new = blank(1);
-    let file = back_up(&old, &[]);
-    let data = new.data(0);
-    let interrupted = run_with_size_limit(&new.command(&["restore", utf8(&file), "--id", "0", "--data", utf8(&data)]));
+fn member_suggests_repeating_an_interrupted_restore() {
+    let old_cluster = cluster_with_large_value();
+    let mut new_cluster = unformatted_cluster(1);
+    let file = back_up(&old_cluster, &[]);
+    let data = new_cluster.data(0);
+    let interrupted =
+        run_with_size_limit(&new_cluster.command(&["restore", utf8(&file), "--id", "0", "--data", utf8(&data)]));
     assert!(!interrupted.status.success());
-    let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", utf8(&data)]);
-    assert!(exit == 2 && errors.contains("`ios restore` again") && !errors.contains("--init"), "{exit}: {errors}");
-    assert_eq!(restore(&new, 0, &file, &[]).2, 0);
-    new.start_member(0);
-    assert_eq!(new.ios(&["get", "large"]), old.ios(&["get", "large"]));
+    let (_, stderr, exit_code) = ios(&new_cluster, &["serve", "--id", "0", "--data", utf8(&data)]);
+    assert!(
+        exit_code == 2 && stderr.contains("`ios restore` again") && !stderr.contains("--init"),
+        "{exit_code}: {stderr}"
+    );
+    assert_eq!(restore(&new_cluster, 0, &file, &[]).2, 0);
+    new_cluster.start_member(0);
+    assert_eq!(new_cluster.ios(&["get", "large"]), old_cluster.ios(&["get", "large"]));
 }
 
 #[test]
-fn a_crashed_survivor_backs_up_the_last_write_of_a_quiet_cluster() {
+fn stale_backup_after_a_crash_contains_the_last_write_of_an_idle_cluster() {
     let mut cluster = Cluster::start(3, "");
     let survivor = (cluster.leader() + 1) % 3;
     cluster.ios(&["put", "a", "1"]);
-    let written = std::time::Instant::now();
-    eventually("the log is quiet", || written.elapsed().as_secs() >= 5);
+    let written_at = std::time::Instant::now();
+    eventually("the log is quiet", || written_at.elapsed().as_secs() >= 5);
     (0..3).for_each(|id| cluster.kill(id));
     cluster.start_member(survivor);
-    eventually("the survivor has the write", || cluster.status(survivor).is_some_and(|it| it.revision.0 == 2));
+    eventually("the survivor has the write", || cluster.status(survivor).is_some_and(|status| status.revision.0 == 2));
     assert_eq!(restored(1, &back_up(&cluster, &["--stale"]), &[]).ios(&["get", "a"]), "1\n");
 }
 
 #[test]
 fn the_backup_of_an_empty_cluster_is_restored() {
-    let old = Cluster::start(3, "");
-    old.leader();
-    let new = restored(1, &back_up(&old, &[]), &[]);
-    new.ios(&["put", "a", "1"]);
-    assert_eq!(new.ios(&["count"]), "1\n");
+    let old_cluster = Cluster::start(3, "");
+    old_cluster.leader();
+    let new_cluster = restored(1, &back_up(&old_cluster, &[]), &[]);
+    new_cluster.ios(&["put", "a", "1"]);
+    assert_eq!(new_cluster.ios(&["count"]), "1\n");
 }

@@ -1,6 +1,6 @@
 //! Bad input from operators or from the network causes a clear error or a closed connection. No member crashes.
 
-use crate::fixture::{Cluster, IOS, clean, eventually, unique_loopback_address};
+use crate::fixture::{Cluster, IOS, clean_environment, eventually, unique_loopback_address};
 use iosdb_core::{
     ClusterId, NodeId,
     message::{Admin, Body, ClientRequest, ClientResponse, ClusterInfo, PeerMessage},
@@ -17,20 +17,20 @@ use std::{
     time::Duration,
 };
 
-/// Checks that the binary exits with `code` and prints exactly one error. The error must contain all `words`.
-fn assert_rejected(arguments: &[&str], code: i32, words: &[&str]) {
+/// Checks that the binary exits with `code` and prints exactly one error. The error must contain all `expected_texts`.
+fn assert_rejected(arguments: &[&str], code: i32, expected_texts: &[&str]) {
     let mut command = Command::new(IOS);
-    clean(&mut command);
-    assert_command_rejected(command.args(arguments), code, words);
+    clean_environment(&mut command);
+    assert_command_rejected(command.args(arguments), code, expected_texts);
 }
 
-pub fn assert_command_rejected(command: &mut Command, code: i32, words: &[&str]) {
+pub fn assert_command_rejected(command: &mut Command, code: i32, expected_texts: &[&str]) {
     let output = command.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     let errors: Vec<&str> = stderr.lines().filter(|line| line.starts_with("ios: ")).collect();
     assert_eq!((output.status.code(), errors.len()), (Some(code), 1), "{command:?}: {stderr}");
-    for word in words {
-        assert!(errors[0].contains(word), "{command:?} does not say \"{word}\": {stderr}");
+    for text in expected_texts {
+        assert!(errors[0].contains(text), "{command:?} does not say \"{text}\": {stderr}");
     }
     assert!(output.stdout.is_empty(), "a refused command must print nothing on stdout");
 }
@@ -71,13 +71,13 @@ fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
 fn unsafe_quorums_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ios.toml");
-    for (quorum, words) in [("fixed:0", "is unsafe"), ("fixed:-1", "is unsafe"), ("fixed:6", "is impossible")] {
+    for (quorum, reason) in [("fixed:0", "is unsafe"), ("fixed:-1", "is unsafe"), ("fixed:6", "is impossible")] {
         let members: String = (0..5)
             .map(|id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:{id}1\"\nclient = \"127.0.0.1:{id}2\"\n"))
             .collect();
         fs::write(&path, format!("[cluster]\nquorum = \"{quorum}\"\n{members}")).unwrap();
-        let words = &["ios.toml:2", quorum, words, "K must be from 1 to 5"];
-        assert_rejected(&["serve", "--config", path.to_str().unwrap()], 2, words);
+        let expected_texts = &["ios.toml:2", quorum, reason, "K must be from 1 to 5"];
+        assert_rejected(&["serve", "--config", path.to_str().unwrap()], 2, expected_texts);
     }
 }
 
@@ -85,7 +85,7 @@ fn unsafe_quorums_are_rejected() {
 fn a_quorum_system_is_explained_and_an_unsafe_one_is_rejected_with_two_disjoint_quorums() {
     let explain = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         let output = command.arg("quorum").args(arguments).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -95,7 +95,7 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_rejected_with_two_disjoint_
     let text = explain(&["strict majority", "-n", "5", "--output", "json"]);
     assert!(text.contains("\"quorum\":\"majority\"") && text.contains("\"failures_survived\":2"), "{text}");
     assert_rejected(&["quorum", "majority"], 2, &["ios quorum majority -n 3"]);
-    for (spec, nodes, words) in [
+    for (spec, nodes, expected_texts) in [
         (
             "weighted:3,1,1,1/q2=3/q1=3",
             "4",
@@ -109,7 +109,7 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_rejected_with_two_disjoint_
         ("most", "3", &["unknown quorum system \"most\""]),
         ("majority", "17", &["1 to 16 members, not 17"]),
     ] {
-        assert_rejected(&["quorum", spec, "-n", nodes], 2, words);
+        assert_rejected(&["quorum", spec, "-n", nodes], 2, expected_texts);
     }
 }
 
@@ -118,14 +118,16 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let config = write_config(directory.path(), "");
     let data = |name: &str| directory.path().join(name).display().to_string();
-    let serve = |data: &str, words: &[&str]| assert_rejected(&["serve", "--config", &config, "--data", data], 2, words);
-    let advice = "returns with an empty directory. Only a member of a new cluster starts with --init: ";
-    serve(&data("missing"), &["does not exist", advice, "--init"]);
+    let serve = |data: &str, expected_texts: &[&str]| {
+        assert_rejected(&["serve", "--config", &config, "--data", data], 2, expected_texts)
+    };
+    let hint = "returns with an empty directory. Only a member of a new cluster starts with --init: ";
+    serve(&data("missing"), &["does not exist", hint, "--init"]);
     fs::create_dir(data("blank")).unwrap();
-    serve(&data("blank"), &["is empty", advice]);
+    serve(&data("blank"), &["is empty", hint]);
     fs::create_dir(data("foreign")).unwrap();
     fs::write(directory.path().join("foreign/thesis.tex"), "precious").unwrap();
-    serve(&data("foreign"), &["is empty", advice]);
+    serve(&data("foreign"), &["is empty", hint]);
     assert_eq!(fs::read_to_string(directory.path().join("foreign/thesis.tex")).unwrap(), "precious");
     serve(&format!("{config}/below"), &["cannot read data directory"]);
     assert_rejected(&["serve", "--config", &config, "--id", "7"], 2, &["there is no member 7"]);
@@ -134,16 +136,16 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_rejected() {
 #[test]
 fn a_data_directory_of_another_node_or_cluster_is_rejected() {
     let cluster = Cluster::prepare(2, "");
-    let serve = |config: &Path, id: &str, data_of: u8| {
+    let serve = |config: &Path, id: &str, data_owner: u8| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
-        command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data_of));
+        clean_environment(&mut command);
+        command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data_owner));
         command
     };
     assert_command_rejected(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
-    let other = cluster.root.path().join("other.toml");
-    fs::write(&other, format!("cluster.window = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
-    assert_command_rejected(&mut serve(&other, "0", 0), 10, &["configuration"]);
+    let other_config = cluster.root.path().join("other.toml");
+    fs::write(&other_config, format!("cluster.window = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
+    assert_command_rejected(&mut serve(&other_config, "0", 0), 10, &["configuration"]);
     assert_rejected(
         &[
             "init",
@@ -219,10 +221,11 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
     assert_eq!(cluster.wait(broken), Some(0));
 }
 
-/// Pretends to be a member, and accepts two connections. Answers only `Body::Members`. Returns the number of other
-/// requests, which it leaves unanswered.
+/// Pretends to be a member, and accepts two connections. Responds only to `Body::Members`. Returns the number of other
+/// requests, which get no response.
 fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
-    let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(addresses.iter().map(|at| at.to_string())).collect();
+    let members: BTreeMap<NodeId, String> =
+        (0..).map(NodeId).zip(addresses.iter().map(|address| address.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
     let mut other_requests = 0;
     for socket in listener.incoming().take(2) {
@@ -236,9 +239,9 @@ fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize 
                     other_requests += 1;
                     continue;
                 };
-                let answer =
+                let response =
                     ClientResponse::Members { tag, node: NodeId(1), cluster, members: members.clone(), offer: None };
-                socket.write_all(&Encoder::default().encode(&answer).unwrap().concat()).unwrap();
+                socket.write_all(&Encoder::default().encode(&response).unwrap().concat()).unwrap();
             }
         }
     }
@@ -246,21 +249,23 @@ fn respond_to_members_only(listener: &TcpListener, addresses: &[&str]) -> usize 
 }
 
 #[test]
-fn unanswered_transfer_is_not_retried() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let endpoints = format!("{closed},{},{}", silent.local_addr().unwrap(), other.local_addr().unwrap());
-    let words = ["outcome unknown", &silent.local_addr().unwrap().to_string(), "ios status"];
+fn transfer_without_a_response_is_not_retried() {
+    let silent_member = TcpListener::bind("127.0.0.1:0").unwrap();
+    let other_member = TcpListener::bind("127.0.0.1:0").unwrap();
+    let closed_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let endpoints =
+        format!("{closed_address},{},{}", silent_member.local_addr().unwrap(), other_member.local_addr().unwrap());
+    let expected_texts = ["outcome unknown", &silent_member.local_addr().unwrap().to_string(), "ios status"];
     let addresses: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
-        let fake_member = scope.spawn(|| respond_to_members_only(&silent, &addresses));
-        assert_rejected(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &words);
+        let fake_member = scope.spawn(|| respond_to_members_only(&silent_member, &addresses));
+        assert_rejected(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &expected_texts);
         assert_eq!(fake_member.join().unwrap(), 1);
     });
-    other.set_nonblocking(true).unwrap();
-    // On a busy machine, the other member is asked who it is while the first one is slow to say so.
-    while let Ok((mut socket, _)) = other.accept() {
+    other_member.set_nonblocking(true).unwrap();
+    // On a busy machine, the client may also send `Body::Members` to the other member, because the first one is slow to
+    // respond. It must not send the transfer there.
+    while let Ok((mut socket, _)) = other_member.accept() {
         let mut sent = Vec::new();
         let mut reader = FrameReader::<ClientRequest>::default();
         socket.read_to_end(&mut sent).unwrap();
@@ -270,7 +275,7 @@ fn unanswered_transfer_is_not_retried() {
         }
     }
     assert_rejected(
-        &["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"],
+        &["transfer", "--endpoints", &closed_address.to_string(), "--timeout", "300ms"],
         6,
         &["no leader was found"],
     );
@@ -317,6 +322,7 @@ fn garbage_on_the_peer_or_client_port_closes_only_the_connection_that_sent_it() 
 fn oversized_frame<M: Framed>(message: &M) -> Vec<u8> {
     let mut frame = Encoder::default().encode(message).unwrap().concat();
     frame[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
+    // Recompute the CRC-32 of the header, so that only the length is invalid.
     let crc = !frame[..16].iter().fold(!0u32, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 })
     });

@@ -1,6 +1,6 @@
 //! `ios bench run` and `ios bench sweep` against real members: every option has the documented effect.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, eventually};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{
@@ -36,7 +36,7 @@ fn read_lines(path: &Path) -> Vec<String> {
 
 fn run_without_config(arguments: &[&str], directory: &Path) -> Output {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     command.args(arguments).current_dir(directory).output().unwrap()
 }
 
@@ -53,20 +53,20 @@ fn request_count_key_count_and_sizes_match_the_options() {
     let kbps = run["kbps"].as_f64().unwrap();
     let seconds = run["window_ns"].as_f64().unwrap() / 1e9;
     assert!((kbps * seconds - 300.0 * 14.0 * 8.0 / 1000.0).abs() < 0.01, "14 bytes each: {run}");
-    let listed = cluster.ios(&["ls", "bench/"]);
-    let keys: Vec<&str> = listed.lines().map(|line| line.split_once(", ").unwrap().0).collect();
+    let listing = cluster.ios(&["ls", "bench/"]);
+    let keys: Vec<&str> = listing.lines().map(|line| line.split_once(", ").unwrap().0).collect();
     assert_eq!(keys, (0..7).map(|key| format!("bench/{key:03}")).collect::<Vec<_>>());
-    assert!(listed.lines().all(|line| line.len() == 9 + 2 + 5), "{listed}");
+    assert!(listing.lines().all(|line| line.len() == 9 + 2 + 5), "{listing}");
 }
 
 #[test]
 fn watches_and_leases_run_alongside_the_load() {
     let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
-    // `beside` has the results of the watches and leases that ran alongside the load.
-    let beside = &run["beside"];
-    let events = beside["events_after_answer"]["count"].as_u64().unwrap();
-    assert!(events >= 30 * 40 && events.is_multiple_of(30) && beside["events_missing"] == 0, "{beside}");
+    // The JSON field `beside` has the results of the watches and leases that ran alongside the load.
+    let background = &run["beside"];
+    let events = background["events_after_answer"]["count"].as_u64().unwrap();
+    assert!(events >= 30 * 40 && events.is_multiple_of(30) && background["events_missing"] == 0, "{background}");
     let leases = || cluster.ios(&["count", "--prefix", "bench-leased/"]);
     assert_eq!(leases(), "40\n");
     eventually("the leases expire", || leases() == "0\n");
@@ -83,13 +83,13 @@ fn read_ratio_and_read_mode_match_the_options() {
         let puts = count(&run, "put");
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
-    // The member is configured to refuse participant reads, so refusals prove that the benchmark sends the read mode.
-    // Refused reads do not count as throughput.
+    // The member is configured to reject participant reads, so rejections prove that the benchmark sends the read mode.
+    // Rejected reads do not count as throughput.
     let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
-    let refused = run["not_done"].as_u64().unwrap();
+    let rejected = run["not_done"].as_u64().unwrap();
     let done = run["done"].as_u64().unwrap();
-    assert!(refused > 400 && refused + done == 1000 && run["unknown"] == 0, "{run}");
-    assert_eq!((count(&run, "get"), run["done_in_window"].as_u64().unwrap() <= 1000 - refused), (0, true), "{run}");
+    assert!(rejected > 400 && rejected + done == 1000 && run["unknown"] == 0, "{run}");
+    assert_eq!((count(&run, "get"), run["done_in_window"].as_u64().unwrap() <= 1000 - rejected), (0, true), "{run}");
     assert!(run["not_done_last"].as_str().unwrap().contains("participant_read"), "{run}");
 }
 
@@ -183,7 +183,7 @@ fn a_workload_file_sets_the_options_and_flags_override_it() {
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(
-        stderr.trim_start_matches(iosdb::UNOPTIMISED).trim_start(),
+        stderr.trim_start_matches(iosdb::UNOPTIMISED_WARNING).trim_start(),
         "ios: workload.conf:2: unknown key \"keySise\" in [config]; did you mean \"keySize\"?\n"
     );
 }
@@ -221,18 +221,18 @@ fn bench_sweep_has_a_row_for_each_number_of_clients_and_starts_its_own_cluster()
     assert_eq!(read_lines(&root.path().join("latency.csv")).len(), 120);
     let remaining_files: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(remaining_files.len(), 2, "the cluster's directory is gone: {remaining_files:?}");
-    let warning = if cfg!(debug_assertions) { iosdb::UNOPTIMISED } else { "" };
+    let warning = if cfg!(debug_assertions) { iosdb::UNOPTIMISED_WARNING } else { "" };
     assert_eq!(String::from_utf8_lossy(&output.stderr).trim_end(), warning, "no progress bar without a terminal");
 }
 
 #[test]
 fn impossible_measurements_are_rejected() {
     let root = tempfile::tempdir().unwrap();
-    let fails_with = |arguments: &[&str], code: i32, words: &str| {
+    let fails_with = |arguments: &[&str], code: i32, expected_text: &str| {
         let output = run_without_config(&[&["bench"], arguments].concat(), root.path());
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
-            output.status.code() == Some(code) && stderr.contains(words),
+            output.status.code() == Some(code) && stderr.contains(expected_text),
             "{arguments:?}: {}, {stderr}",
             output.status
         );

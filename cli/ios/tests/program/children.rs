@@ -4,7 +4,7 @@
 //! a process that this command starts, or the command itself.
 
 use crate::{
-    fixture::{Cluster, IOS, assert_success, clean, eventually, setsid},
+    fixture::{Cluster, IOS, assert_success, clean_environment, eventually, setsid},
     locking::{RunningCommand, command, one_member, outcome, wait_for_lines},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -42,30 +42,31 @@ fn child_of(parent: Pid) -> Pid {
     Pid::from_raw(children.next().unwrap().split(' ').next().unwrap().parse().unwrap()).unwrap()
 }
 
-/// Injects `fault` while a lock is held. Checks that the holder's jobs have all ended before the next holder starts.
+/// Injects `fault` while a lock is held. Checks that the holder's jobs have all exited before the next holder starts.
 fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &RunningCommand)) -> (Cluster, RunningCommand) {
     let (mut cluster, _) = one_member();
     let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid());
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
     wait_for_pids(&cluster, 4);
     let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
-    let mut next = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
-    next.wait_for_notice("waiting");
+    let mut next_holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
+    next_holder.wait_for_notice("waiting");
     fault(&mut cluster, &holder);
-    assert_eq!(next.exit_code(), Some(0), "a job still runs after the next holder has started");
+    assert_eq!(next_holder.exit_code(), Some(0), "a job still runs after the next holder has started");
     (cluster, holder)
 }
 
 #[test]
-fn lock_is_released_only_after_all_descendants_have_ended() {
-    let end = |cluster: &mut Cluster, _: &RunningCommand| fs::write(cluster.root.path().join("end"), "").unwrap();
-    let (_cluster, mut holder) = assert_no_job_survives(end);
+fn lock_is_released_only_after_all_descendants_have_exited() {
+    let finish_command =
+        |cluster: &mut Cluster, _: &RunningCommand| fs::write(cluster.root.path().join("end"), "").unwrap();
+    let (_cluster, mut holder) = assert_no_job_survives(finish_command);
     assert_eq!(holder.exit_code(), Some(0));
     assert!(holder.stderr().contains("ending what it has left running"));
 }
 
 #[test]
-fn descendants_end_when_the_cluster_stops_answering() {
+fn descendants_are_killed_when_the_cluster_stops_responding() {
     let (_cluster, mut holder) = assert_no_job_survives(|cluster, holder| {
         cluster.signal(0, Signal::STOP);
         holder.wait_for_notice("the command was interrupted");
@@ -75,25 +76,25 @@ fn descendants_end_when_the_cluster_stops_answering() {
 }
 
 #[test]
-fn descendants_end_when_the_holder_is_killed() {
+fn descendants_are_killed_when_the_holder_is_killed() {
     assert_no_job_survives(|_, holder| holder.signal(Signal::KILL));
 }
 
 #[test]
-fn descendants_end_when_the_holder_is_suspended() {
+fn descendants_are_killed_when_the_holder_is_suspended() {
     let (_cluster, mut holder) = assert_no_job_survives(|_, holder| holder.signal(Signal::STOP));
     holder.signal(Signal::CONT);
     assert_eq!(holder.exit_code(), Some(10));
 }
 
 #[test]
-fn descendants_end_when_the_guard_is_killed() {
+fn descendants_are_killed_when_the_guard_is_killed() {
     let kill = |_: &mut Cluster, holder: &RunningCommand| kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
     assert_eq!(assert_no_job_survives(kill).1.exit_code(), Some(128 + 9));
 }
 
 #[test]
-fn the_command_ends_when_holder_and_guard_are_killed_together() {
+fn command_is_killed_when_holder_and_guard_are_killed_together() {
     let (cluster, _) = one_member();
     let holder =
         RunningCommand::start(&cluster, &["lock", "job", "--", setsid(), "sh", "-c", "echo $$ > pids; exec sleep 60"]);
@@ -146,16 +147,16 @@ fn unrunnable_command_fails_before_waiting_for_the_lock() {
     fs::write(root.join("plain"), "").unwrap();
     fs::write(root.join("my-job"), "#!/no/such/shell\n").unwrap();
     fs::set_permissions(root.join("my-job"), fs::Permissions::from_mode(0o755)).unwrap();
-    for (program, code, why) in [
+    for (program, code, reason) in [
         ("no-such-program", 127, "not found in PATH"),
         ("my-job", 127, "write ./my-job"),
         ("./my-job", 127, "/no/such/shell, the interpreter"),
         ("./plain", 126, "Permission denied"),
         ("/", 126, "not a regular file"),
     ] {
-        for claim in [["elect", "a", "b"], ["register", "a", "b"]] {
-            let (actual, error) = outcome(&cluster, &[&claim[..], &["--", program]].concat());
-            assert!(actual == code && error.contains(why), "{program}: {actual}: {error}");
+        for arguments in [["elect", "a", "b"], ["register", "a", "b"]] {
+            let (actual_code, error) = outcome(&cluster, &[&arguments[..], &["--", program]].concat());
+            assert!(actual_code == code && error.contains(reason), "{program}: {actual_code}: {error}");
         }
     }
 }
@@ -165,17 +166,17 @@ fn a_waiting_ios_lock_runs_its_command_after_its_executable_and_working_director
     let (cluster, _) = one_member();
     let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
-    let program = cluster.root.path().join("ios");
+    let binary = cluster.root.path().join("ios");
     let directory = cluster.root.path().join("release");
-    copy_program(&program);
+    copy_binary(&binary);
     fs::create_dir(&directory).unwrap();
-    let mut standby = Command::new(&program);
-    clean(&mut standby);
+    let mut standby = Command::new(&binary);
+    clean_environment(&mut standby);
     standby.args(command(&cluster, &["lock", "job", "--", "touch", "led"]).get_args()).current_dir(&directory);
     let mut standby = RunningCommand::spawn(&mut standby);
     standby.wait_for_notice("waiting");
-    fs::remove_file(&program).unwrap();
-    fs::write(&program, "another version").unwrap();
+    fs::remove_file(&binary).unwrap();
+    fs::write(&binary, "another version").unwrap();
     fs::remove_dir(&directory).unwrap();
     fs::create_dir(&directory).unwrap();
     holder.signal(Signal::TERM);
@@ -183,10 +184,10 @@ fn a_waiting_ios_lock_runs_its_command_after_its_executable_and_working_director
     assert!(directory.join("led").exists());
 }
 
-/// Copies the program with `cp`. If this process opened the copy for writing, another test's child could inherit the
-/// descriptor. A file that is open for writing cannot be executed (`ETXTBSY`).
-fn copy_program(to: &Path) {
-    assert_success(&Command::new("cp").arg(IOS).arg(to).output().unwrap());
+/// Copies the `ios` binary with `cp`. If this process opened the copy for writing, another test's child could inherit
+/// the descriptor. A file that is open for writing cannot be executed (`ETXTBSY`).
+fn copy_binary(destination: &Path) {
+    assert_success(&Command::new("cp").arg(IOS).arg(destination).output().unwrap());
 }
 
 #[test]
@@ -208,7 +209,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
 }
 
 #[test]
-fn a_command_ends_when_its_interactive_client_is_killed() {
+fn command_is_killed_when_its_interactive_client_is_killed() {
     let (cluster, _) = one_member();
     fs::write(cluster.root.path().join("job"), "echo $$ > pids; exec sleep 60").unwrap();
     let mut client = RunningCommand::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));
@@ -229,7 +230,7 @@ fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
 }
 
 #[test]
-fn an_output_filter_can_finish_after_the_command_has_ended() {
+fn output_filter_can_finish_after_the_command_has_exited() {
     let (cluster, _) = one_member();
     let script = "mkfifo pipe; (read line; sleep 0.1; echo $line > log) < pipe & exec > pipe; echo last";
     assert_eq!(outcome(&cluster, &["lock", "job", "--", "sh", "-c", script]), (0, String::new()));

@@ -1,6 +1,6 @@
-//! Tests that a member refuses excess or misbehaving clients with a reason, and keeps serving all other clients.
+//! Tests that a member rejects excess or misbehaving clients with a reason, and keeps serving all other clients.
 
-use crate::fixture::{Cluster, clean, eventually};
+use crate::fixture::{Cluster, clean_environment, eventually};
 use iosdb_core::{
     message::{Body, ClientRequest},
     wire::Encoder,
@@ -13,21 +13,21 @@ use std::{
 };
 
 /// A limit of 344 open files leaves 24 for clients. The member reserves 256 files for peers, the disk and operators. It
-/// reserves another 64 for connections on which it tells excess clients why they are refused.
+/// reserves another 64 for connections on which it tells excess clients why they are rejected.
 #[test]
 fn with_a_low_limit_of_open_files_clients_are_rejected_with_a_reason() {
     let cluster = Cluster::prepare(1, "");
     let address = cluster.client_address(0);
     let serve = cluster.command(&["serve", "--until-eof"]);
-    let mut limited = Command::new("sh");
-    clean(&mut limited);
-    limited
+    let mut limited_shell = Command::new("sh");
+    clean_environment(&mut limited_shell);
+    limited_shell
         .args(["-c", "ulimit -Sn 300; ulimit -Hn 344; exec \"$0\" \"$@\""])
         .arg(serve.get_program())
         .args(serve.get_args());
     let log = File::create(cluster.root.path().join("n0.log")).unwrap();
-    limited.arg("--data").arg(cluster.data(0)).stdin(Stdio::piped()).stderr(log);
-    let mut member = limited.spawn().unwrap();
+    limited_shell.arg("--data").arg(cluster.data(0)).stdin(Stdio::piped()).stderr(log);
+    let mut member = limited_shell.spawn().unwrap();
     eventually("the member accepts requests", || cluster.log(0).contains("taking requests"));
 
     let hello = Encoder::default().encode(&ClientRequest::new(1, Body::Hello)).unwrap().concat();
@@ -40,9 +40,9 @@ fn with_a_low_limit_of_open_files_clients_are_rejected_with_a_reason() {
         })
         .collect();
     let put = || cluster.command(&["put", "any", "thing", "--timeout", "1s"]).output().unwrap();
-    let refused = cluster.command(&["get", "any", "--timeout", "3s"]).output().unwrap();
-    let stderr = String::from_utf8_lossy(&refused.stderr);
-    assert!(refused.status.code() == Some(4) && stderr.contains("overloaded"), "{stderr}");
+    let rejected_get = cluster.command(&["get", "any", "--timeout", "3s"]).output().unwrap();
+    let stderr = String::from_utf8_lossy(&rejected_get.stderr);
+    assert!(rejected_get.status.code() == Some(4) && stderr.contains("overloaded"), "{stderr}");
     let status = cluster.command(&["status"]).output().unwrap();
     let table = String::from_utf8_lossy(&status.stdout);
     assert!(table.contains("leader") && table.contains("it has refused clients"), "operators are answered: {table}");

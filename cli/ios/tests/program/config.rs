@@ -1,6 +1,6 @@
 //! `ios config`, and clusters that start with the configurations it prints.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment};
 use std::{
     net::Ipv4Addr,
     process::{Command, Output, Stdio},
@@ -8,7 +8,7 @@ use std::{
 
 fn config(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     command.arg("config").args(arguments).envs(variables.iter().copied()).output().unwrap()
 }
 
@@ -42,26 +42,26 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
         format!("{file}: 1 member, quorum majority, window 64: nothing is wrong\n")
     );
     // Empty variables count as unset.
-    let checked: serde_json::Value = serde_json::from_str(&stdout_of(&config(
+    let check_result: serde_json::Value = serde_json::from_str(&stdout_of(&config(
         &["check", file, "--json"],
         &[("IOS_ENDPOINTS", ""), ("IOS_OUTPUT", "")],
     )))
     .unwrap();
-    assert_eq!(checked, serde_json::json!({"file": file, "members": 1, "warnings": [], "advanced": []}));
-    let shown = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_SEAL", "eager")]));
-    let eager = format!("{:<40} # advanced; IOS_JOURNAL_SEAL", "seal = \"eager\"");
-    for line in [&eager, &format!("# {file}:4"), "# default"] {
-        assert!(shown.contains(line), "{line} is not in {shown}");
+    assert_eq!(check_result, serde_json::json!({"file": file, "members": 1, "warnings": [], "advanced": []}));
+    let shown_settings = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_SEAL", "eager")]));
+    let eager_seal_line = format!("{:<40} # advanced; IOS_JOURNAL_SEAL", "seal = \"eager\"");
+    for line in [&eager_seal_line, &format!("# {file}:4"), "# default"] {
+        assert!(shown_settings.contains(line), "{line} is not in {shown_settings}");
     }
     let json = config(&["show", file, "-o", "json"], &[("IOS_NODE_QUEUE_MAX", "77")]);
     let settings: serde_json::Value = serde_json::from_str(&stdout_of(&json)).unwrap();
     let queue = settings.as_array().unwrap().iter().find(|setting| setting["key"] == "queue_max").unwrap();
     assert_eq!((&queue["value"], &queue["origin"]), (&77.into(), &"IOS_NODE_QUEUE_MAX".into()));
 
-    let wrong = config(&["check", file], &[("IOS_CLUSTER_QUORUM", "fixed:2")]);
-    assert_eq!(wrong.status.code(), Some(2));
-    let reported = String::from_utf8(wrong.stderr).unwrap();
-    assert!(reported.contains("fixed:2") && wrong.stdout.is_empty(), "{reported}");
+    let failed_check = config(&["check", file], &[("IOS_CLUSTER_QUORUM", "fixed:2")]);
+    assert_eq!(failed_check.status.code(), Some(2));
+    let stderr = String::from_utf8(failed_check.stderr).unwrap();
+    assert!(stderr.contains("fixed:2") && failed_check.stdout.is_empty(), "{stderr}");
 }
 
 /// A server configuration in the Go prototype's format, with one server at each of `addresses`.
@@ -76,20 +76,20 @@ fn a_file_of_the_go_prototype_is_rejected_and_the_error_names_the_command_that_c
         let directory = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| {
             let mut command = Command::new(IOS);
-            clean(&mut command);
+            clean_environment(&mut command);
             command.args(arguments).current_dir(&directory).stdin(Stdio::null()).output().unwrap()
         };
         std::fs::write(directory.path().join("old.conf"), prototype_config(addresses)).unwrap();
-        let advice = "config convert old.conf ios.toml";
+        let convert_command = "config convert old.conf ios.toml";
         for arguments in ["config check", "config show", "get A", "repl", "status", "dev", "serve --id 0 --init"] {
-            let refused = run(&[&arguments.split(' ').collect::<Vec<_>>()[..], &["--config", "old.conf"]].concat());
-            let reported = String::from_utf8(refused.stderr).unwrap();
+            let output = run(&[&arguments.split(' ').collect::<Vec<_>>()[..], &["--config", "old.conf"]].concat());
+            let stderr = String::from_utf8(output.stderr).unwrap();
             assert!(
-                refused.status.code() == Some(2) && reported.ends_with(&format!("ios {advice}\n")),
-                "{arguments}: {reported}"
+                output.status.code() == Some(2) && stderr.ends_with(&format!("ios {convert_command}\n")),
+                "{arguments}: {stderr}"
             );
         }
-        assert_success(&run(&advice.split(' ').collect::<Vec<_>>()));
+        assert_success(&run(&convert_command.split(' ').collect::<Vec<_>>()));
         assert_success(&run(&["config", "check", "ios.toml"]));
         std::fs::read_to_string(directory.path().join("ios.toml")).unwrap()
     });
@@ -101,23 +101,27 @@ fn a_file_of_the_go_prototype_is_rejected_and_the_error_names_the_command_that_c
 #[test]
 fn converting_never_overwrites_a_file() {
     let directory = tempfile::tempdir().unwrap();
-    let [from, to] = ["server.conf", "ios.toml"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
-    std::fs::write(&from, prototype_config(&[Ipv4Addr::LOCALHOST])).unwrap();
-    assert_success(&config(&["convert", &from, &to], &[("IOS_NODE_MAX_BATCH", "7")]));
-    assert!(stdout_of(&config(&["show", &to], &[])).contains(&format!("\n{:<40} # advanced\n", "window = 9")));
-    assert_eq!(std::fs::read_to_string(&to).unwrap(), stdout_of(&config(&["convert", &from], &[])));
+    let [source, target] =
+        ["server.conf", "ios.toml"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+    std::fs::write(&source, prototype_config(&[Ipv4Addr::LOCALHOST])).unwrap();
+    assert_success(&config(&["convert", &source, &target], &[("IOS_NODE_MAX_BATCH", "7")]));
+    assert!(stdout_of(&config(&["show", &target], &[])).contains(&format!("\n{:<40} # advanced\n", "window = 9")));
+    assert_eq!(std::fs::read_to_string(&target).unwrap(), stdout_of(&config(&["convert", &source], &[])));
 
-    let again = config(&["convert", &from, &to], &[]);
-    assert_eq!(again.status.code(), Some(1), "{}", String::from_utf8_lossy(&again.stderr));
-    assert_eq!(config(&["convert", &to], &[]).status.code(), Some(2), "the file is already converted");
-    std::fs::write(&from, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = sync\n").unwrap();
-    let refused = config(&["convert", &from], &[]);
-    assert_eq!((refused.status.code(), refused.stdout.len()), (Some(2), 0));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("server.conf:4: PersistenceMode in [unsafe] must be"));
+    let second_conversion = config(&["convert", &source, &target], &[]);
+    assert_eq!(second_conversion.status.code(), Some(1), "{}", String::from_utf8_lossy(&second_conversion.stderr));
+    assert_eq!(config(&["convert", &target], &[]).status.code(), Some(2), "the file is already converted");
+    std::fs::write(&source, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = sync\n").unwrap();
+    let failed_conversion = config(&["convert", &source], &[]);
+    assert_eq!((failed_conversion.status.code(), failed_conversion.stdout.len()), (Some(2), 0));
+    assert!(
+        String::from_utf8_lossy(&failed_conversion.stderr)
+            .contains("server.conf:4: PersistenceMode in [unsafe] must be")
+    );
 }
 
 #[test]
-fn converting_says_what_it_drops() {
+fn converting_reports_dropped_settings() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = direct\n").unwrap();
     let output = config(&["convert", file.path().to_str().unwrap()], &[]);
@@ -129,7 +133,7 @@ fn converting_says_what_it_drops() {
 fn an_example_has_a_member_on_each_host() {
     let peers_or_error = |line: &str| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         let output = command.args(["config", "example"]).args(line.split(' ')).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if !output.status.success() {
@@ -141,8 +145,8 @@ fn an_example_has_a_member_on_each_host() {
     assert_eq!(peers_or_error("--host a,::1 --host a -n 3"), " a:8090  [::1]:8090  a:8091 ");
     assert_eq!(peers_or_error("--host a -n 2"), " a:8090  a:8091 ");
     assert!(peers_or_error("--host a,b -n 3").contains("2 hosts for 3 members"));
-    for wrong in ["--host a:8090,b", "--host a,,b", "--host http://a"] {
-        assert!(peers_or_error(wrong).contains("without a scheme or a port"), "{wrong}");
+    for invalid_arguments in ["--host a:8090,b", "--host a,,b", "--host http://a"] {
+        assert!(peers_or_error(invalid_arguments).contains("without a scheme or a port"), "{invalid_arguments}");
     }
 }
 
@@ -165,7 +169,7 @@ fn cluster_options_override_environment_variables_in_child_commands_too() {
                 r#"echo 'get name --timeout 15s' | "$0" "$@""#,
             ] {
                 let mut shell = Command::new("sh");
-                clean(&mut shell);
+                clean_environment(&mut shell);
                 shell.args(["-c", script, IOS, option, &value]).env(variable.0, &variable.1);
                 assert_eq!(stdout_of(&shell.output().unwrap()), "staging\n", "{variable:?} {option}: {script}");
             }

@@ -1,4 +1,5 @@
-//! Copies of a data directory: a clone beside its original, and a directory that is rolled back.
+//! Members that start from a copy of a data directory: a clone that runs at the same time as the original, and a
+//! directory that was rolled back to an old copy.
 
 use crate::{
     conditions::assert_not_ready,
@@ -10,14 +11,17 @@ use iosdb_harness::unique_loopback_address;
 use rustix::process::Signal;
 use std::{fs, path::PathBuf, process::Command};
 
+/// Runs `ios` with the arguments in `line`, and asserts its exit code and that its output contains `expected_text`.
 #[track_caller]
-pub fn expect(cluster: &Cluster, line: &str, exit: i32, part: &str) {
+pub fn expect(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
     let (code, text) = code_and_text(command.current_dir(cluster.root.path()));
-    assert!(code == exit && text.contains(part), "{line}: {code}: {text}");
+    assert!(code == expected_code && text.contains(expected_text), "{line}: {code}: {text}");
 }
 
-pub fn copy_of(cluster: &mut Cluster, id: u8) -> PathBuf {
+/// Copies the data directory of a member of a three-member cluster while the member is paused. Returns the path of the
+/// copy.
+pub fn copy_data_directory(cluster: &mut Cluster, id: u8) -> PathBuf {
     cluster.ios(&["put", "a", "1"]);
     eventually("all members are linked", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.reachable.len() == 3 && status.applied.0 > 0))
@@ -29,24 +33,27 @@ pub fn copy_of(cluster: &mut Cluster, id: u8) -> PathBuf {
     copy
 }
 
+/// Replaces the data directory of a stopped member with `copy`.
 pub fn roll_back(cluster: &Cluster, id: u8, copy: PathBuf) {
     fs::remove_dir_all(cluster.data(id)).and_then(|()| fs::rename(copy, cluster.data(id))).unwrap();
 }
 
 #[test]
-fn a_clone_stops_and_its_original_goes_on() {
+fn clone_is_quarantined_and_the_original_keeps_running() {
     let mut cluster = Cluster::start(3, "");
-    let copy = copy_of(&mut cluster, 2);
+    let copy = copy_data_directory(&mut cluster, 2);
     let config = cluster.root.path().join("clone.toml");
-    let [old, new] = [cluster.addresses[2], unique_loopback_address()].map(|host| format!("{host}:"));
-    fs::write(&config, fs::read_to_string(cluster.config()).unwrap().replace(&old, &new)).unwrap();
+    let [original_host, clone_host] = [cluster.addresses[2], unique_loopback_address()].map(|host| format!("{host}:"));
+    fs::write(&config, fs::read_to_string(cluster.config()).unwrap().replace(&original_host, &clone_host)).unwrap();
     let mut clone = Command::new(IOS);
     clone.args(["serve", "--id", "2", "--config"]).arg(config).arg("--data").arg(&copy);
     let mut start_clone = || {
         let mut process = Process::start(&mut clone);
-        let address = format!("{new}7200");
+        let address = format!("{clone_host}7200");
         let status = || query_status(address.as_str(), Nanos::secs(1));
-        eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == ReportedRole::Quarantined));
+        eventually("the clone is in quarantine", || {
+            status().is_ok_and(|status| status.role == ReportedRole::Quarantined)
+        });
         assert_eq!(process.stop(Signal::TERM).0, Some(0));
     };
     start_clone();
@@ -66,7 +73,7 @@ fn a_clone_stops_and_its_original_goes_on() {
 #[test]
 fn an_old_copy_is_rejected_by_a_peer_that_has_restarted() {
     let mut cluster = Cluster::start(3, "");
-    let copy = copy_of(&mut cluster, 2);
+    let copy = copy_data_directory(&mut cluster, 2);
     cluster.kill(2);
     cluster.start_member(2);
     cluster.kill(0);
@@ -89,9 +96,9 @@ fn an_old_copy_is_rejected_by_a_peer_that_has_restarted() {
 }
 
 #[test]
-fn the_side_of_a_fork_that_an_old_copy_outvotes_stops_for_good_and_can_be_read() {
+fn outvoted_branch_of_a_forked_log_stays_quarantined_and_can_be_exported() {
     let mut cluster = Cluster::start(3, "");
-    let copy = copy_of(&mut cluster, 2);
+    let copy = copy_data_directory(&mut cluster, 2);
     cluster.kill(1);
     cluster.kill(2);
     cluster.start_member(2);

@@ -1,6 +1,6 @@
-//! Tests that the program accepts every command line and every configuration in the files of `deploy/`.
+//! Tests that `ios` accepts every command line and every configuration in the files of `deploy/`.
 
-use crate::fixture::{IOS, clean};
+use crate::fixture::{IOS, clean_environment};
 use std::{fs, path::Path, process::Command};
 
 fn read(name: &str) -> String {
@@ -16,7 +16,7 @@ fn calls(name: &str) -> Vec<Vec<String>> {
     };
     let shell_call = |line: &str| -> Option<Vec<String>> {
         let call = &line[line.find("ios serve ").or(line.find("ios init "))? + "ios ".len()..];
-        Some(call.split_whitespace().map(|word| word.trim_matches('"').to_owned()).collect())
+        Some(call.split_whitespace().map(|argument| argument.trim_matches('"').to_owned()).collect())
     };
     text.lines().filter_map(|line| json_array_call(line).or_else(|| shell_call(line))).collect()
 }
@@ -27,14 +27,14 @@ fn every_command_in_deploy_is_valid() {
         let calls = calls(name);
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
-            for word in &mut call {
+            for argument in &mut call {
                 // Stand-in for a variable that a shell or systemd would expand.
-                if word.starts_with('$') {
-                    *word = "0".to_owned();
+                if argument.starts_with('$') {
+                    *argument = "0".to_owned();
                 }
             }
             let mut command = Command::new(IOS);
-            clean(&mut command);
+            clean_environment(&mut command);
             // With `--help` at the end, the command does not run, and succeeds only if the other arguments are valid.
             let output = command.args(&call).arg("--help").output().unwrap();
             assert!(output.status.success(), "{name}: {call:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -60,13 +60,13 @@ fn every_configuration_lists_its_members() {
         let file = dir.path().join(name);
         fs::write(&file, read(&format!("{name}/ios.toml"))).unwrap();
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         // No file has a member 7, so `init` fails, and its error lists the members of the file.
         let output = command.args(["init", "--id", "7", "--config"]).arg(&file).output().unwrap();
-        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
-            printed.contains("there is no member 7") && printed.contains(&format!("lists {members}")),
-            "{name}: {printed}"
+            stderr.contains("there is no member 7") && stderr.contains(&format!("lists {members}")),
+            "{name}: {stderr}"
         );
     }
 }

@@ -2,7 +2,7 @@
 //! member needs that data.
 
 use crate::fixture::{
-    IOS, Process, assert_success, clean, code_and_text,
+    IOS, Process, assert_success, clean_environment, code_and_text,
     dev::{Dev, HTTP_PORT_OFFSET, dev, free_ports, with_script},
     eventually, shell,
 };
@@ -23,11 +23,12 @@ fn is_alive(pid: Pid) -> bool {
     Path::new(&format!("/proc/{}", pid.as_raw_nonzero())).exists()
 }
 
-/// Whether no file is in `temporary`, and no process has inherited its path.
+/// Whether `temporary` is empty, and no running process has it as its `TMPDIR`.
 fn is_clean(temporary: &Path) -> bool {
     let variable = format!("TMPDIR={}\0", temporary.display());
-    let environments = fs::read_dir("/proc").unwrap().filter_map(|it| fs::read(it.ok()?.path().join("environ")).ok());
-    environments.into_iter().all(|it| !String::from_utf8_lossy(&it).contains(&variable))
+    let environments =
+        fs::read_dir("/proc").unwrap().filter_map(|entry| fs::read(entry.ok()?.path().join("environ")).ok());
+    environments.into_iter().all(|environment| !String::from_utf8_lossy(&environment).contains(&variable))
         && fs::read_dir(temporary).unwrap().next().is_none()
 }
 
@@ -56,7 +57,7 @@ fn explicit_data_directory_is_kept_and_config_settings_apply() {
     assert!(!dev.printed.contains("temporary"), "{}", dev.printed);
     let run_ios = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         let output = command.args(arguments).arg("--config").arg(data.join("ios.toml")).output().unwrap();
         assert_success(&output);
         String::from_utf8(output.stdout).unwrap()
@@ -79,7 +80,7 @@ fn temporary_data_is_announced_and_removed() {
         "{}",
         dev.printed
     );
-    // A second cluster on the same ports is refused before any member starts.
+    // A second cluster on the same ports is rejected before any member starts.
     let output = self::dev(dev.port + 1).output().unwrap();
     let printed = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{printed}");
@@ -89,7 +90,7 @@ fn temporary_data_is_announced_and_removed() {
 }
 
 #[test]
-fn cluster_of_members_that_were_restarted_by_hand_goes_on_and_keeps_its_data() {
+fn cluster_keeps_running_and_keeps_its_data_after_manual_restarts() {
     let mut dev = Dev::start(&[]);
     let root = dev.root();
     let members = [0, 1, 2].map(|id| {
@@ -124,7 +125,7 @@ fn data_is_kept_after_a_crash() {
 }
 
 #[test]
-fn ten_commands_have_a_cluster_each_and_pass_on_their_codes() {
+fn concurrent_scripts_get_separate_clusters_and_their_exit_codes_are_returned() {
     let temporary = tempfile::tempdir().unwrap();
     std::thread::scope(|scope| {
         for number in 20..30 {
@@ -142,13 +143,13 @@ fn ten_commands_have_a_cluster_each_and_pass_on_their_codes() {
 }
 
 #[test]
-fn a_signal_leaves_nothing_behind_even_of_a_paused_member() {
+fn signal_leaves_no_files_or_processes_even_if_a_member_is_paused() {
     for (signal, code) in [(Signal::INT, Some(130)), (Signal::KILL, None)] {
         let temporary = tempfile::tempdir().unwrap();
-        let own = tempfile::tempdir().unwrap();
+        let working_directory = tempfile::tempdir().unwrap();
         let script = "ios dev fault pause follower; touch started; exec sleep 600";
-        let mut dev = Process::start(with_script(temporary.path(), "", script).current_dir(&own));
-        eventually("the command runs", || own.path().join("started").exists());
+        let mut dev = Process::start(with_script(temporary.path(), "", script).current_dir(&working_directory));
+        eventually("the command runs", || working_directory.path().join("started").exists());
         assert!(!is_clean(temporary.path()));
         assert_eq!(dev.stop(signal).0, code);
         eventually("nothing is left", || is_clean(temporary.path()));
@@ -156,7 +157,7 @@ fn a_signal_leaves_nothing_behind_even_of_a_paused_member() {
 }
 
 #[test]
-fn each_fault_takes_effect_and_ends() {
+fn each_fault_takes_effect_and_can_be_lifted() {
     let script = "
         works() { until ios put a 1 >/dev/null; do :; done; }
         fails() { if ios put a 2 --timeout 1s 2>/dev/null; then exit 9; fi; }
@@ -176,7 +177,8 @@ fn each_fault_takes_effect_and_ends() {
 
 #[test]
 fn doctor_blames_the_network_for_a_partition_that_leaves_connections_open() {
-    // Each run asks the members about each other many times, and those questions stay unanswered.
+    // Each run of `ios doctor` sends many cluster-wide queries, to which the other members never respond. The pending
+    // queries must not make a member look overloaded.
     let script = "
         ios dev fault 'partition n0 | n1 | n2'
         for run in 1 2 3 4; do ios doctor --timeout 3s || :; done";
@@ -187,7 +189,7 @@ fn doctor_blames_the_network_for_a_partition_that_leaves_connections_open() {
 }
 
 #[test]
-fn faults_come_from_the_terminal_or_from_the_same_user() {
+fn faults_are_accepted_from_the_terminal_and_from_the_same_user() {
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();
     let terminal = File::open(ptsname(&keyboard, Vec::new()).unwrap().to_str().unwrap()).unwrap();

@@ -1,8 +1,9 @@
-//! Faults of calls: each does what its line says, the cluster keeps its guarantees, and real data never gets them.
+//! Tests of `ios dev --faults`, which injects faults into client calls. Each fault has the effect that its log line
+//! reports, the cluster keeps its guarantees, and faults are never injected into a cluster with real data.
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, TIMEOUT, clean, code_and_text,
+        Cluster, IOS, Process, TIMEOUT, clean_environment, code_and_text,
         dev::{Dev, with_script},
         eventually, eventually_within,
         http::send_request,
@@ -43,7 +44,8 @@ fn address(dev: &Dev, id: u16) -> String {
     format!("127.0.0.1:{}", dev.port + id)
 }
 
-/// A client of etcd at this address, with a token unless that is empty. Each call has a connection of its own.
+/// An etcd client: the member's address, and an auth token, which is empty before a login. Each call opens a new
+/// connection.
 struct Etcd(String, String);
 
 impl Etcd {
@@ -72,21 +74,26 @@ impl Etcd {
 
 #[test]
 fn a_failed_write_takes_effect_at_once_or_later_or_never() {
-    for (kind, at_once, later) in [("lost-reply", 1, 1), ("late-write", 0, 1), ("refusal", 0, 0)] {
+    for (kind, immediate_count, final_count) in [("lost-reply", 1, 1), ("late-write", 0, 1), ("refusal", 0, 0)] {
         let dev = start(&format!("-n 1 --faults={kind} --seed 1 --prefix app/"));
         let member = Etcd::at(&address(&dev, 0));
         (0..30).for_each(|number| _ = member.put(&format!("other/{number}"), "").unwrap());
-        let invalid = PutRequest { key: "app/".into(), value: "a".into(), ignore_value: true, ..Default::default() };
-        let errors = (0..30).map(|_| member.call::<()>("KV/Put", invalid.clone()).unwrap_err());
+        let invalid_request =
+            PutRequest { key: "app/".into(), value: "a".into(), ignore_value: true, ..Default::default() };
+        let errors = (0..30).map(|_| member.call::<()>("KV/Put", invalid_request.clone()).unwrap_err());
         errors.for_each(|error| assert!(error.text.contains("value is provided"), "{kind}: {}", error.text));
         let key = (0..100).map(|number| format!("app/{number}")).find(|key| member.put(key, "").is_err()).unwrap();
         let count = || member.get(&key, true).unwrap().count;
-        assert_eq!(count(), at_once, "{kind}");
+        assert_eq!(count(), immediate_count, "{kind}");
         thread::sleep(Duration::from_secs(2));
-        eventually(kind, || count() == later);
+        eventually(kind, || count() == final_count);
         let printed = dev.stop();
         assert!(printed.contains(&format!("s: n0 {kind}: Put {key}: ")), "{printed}");
-        assert_eq!(printed.contains(&format!("the late write go on: Put {key}\n")), at_once != later, "{printed}");
+        assert_eq!(
+            printed.contains(&format!("the late write go on: Put {key}\n")),
+            immediate_count != final_count,
+            "{printed}"
+        );
         assert!(printed.contains(&format!("faults (seed 1): 1 {kind}\n")), "{printed}");
     }
 }
@@ -94,19 +101,23 @@ fn a_failed_write_takes_effect_at_once_or_later_or_never() {
 #[test]
 fn a_stale_read_lags_but_never_goes_back() {
     let dev = start("-n 2 --faults=stale-read");
-    let mut shown = 0;
+    let mut last_read_revision = 0;
     let mut stale_reads = 0;
     eventually("three reads are stale", || {
-        let written = Etcd::at(&address(&dev, 0)).put("a", "").unwrap().header.unwrap().revision;
-        // Unlike a read by a client of etcd, this shows nobody the revision of n1.
-        let applied = format!("\netcd_debugging_mvcc_current_revision {written}\n");
+        let written_revision = Etcd::at(&address(&dev, 0)).put("a", "").unwrap().header.unwrap().revision;
+        // Wait by polling the metrics, because a read would count as having shown n1's new revision to a client, and
+        // the next read could then not be stale.
+        let applied_metric = format!("\netcd_debugging_mvcc_current_revision {written_revision}\n");
         let metrics = || send_request(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").2;
-        eventually("n1 has the write", || String::from_utf8_lossy(&metrics()).contains(&applied));
+        eventually("n1 has the write", || String::from_utf8_lossy(&metrics()).contains(&applied_metric));
         let read = Etcd::at(&address(&dev, 1)).get("a", true).unwrap();
         let revision = read.header.unwrap().revision;
-        assert!(revision >= shown && read.kvs[0].mod_revision == revision, "{read:?} after {shown}");
-        shown = revision;
-        stale_reads = stale_reads + u8::from(revision < written);
+        assert!(
+            revision >= last_read_revision && read.kvs[0].mod_revision == revision,
+            "{read:?} after {last_read_revision}"
+        );
+        last_read_revision = revision;
+        stale_reads += u8::from(revision < written_revision);
         stale_reads == 3
     });
     // The summary is taken from the log, and a member logs a fault only after it has responded.
@@ -116,14 +127,14 @@ fn a_stale_read_lags_but_never_goes_back() {
 }
 
 #[test]
-fn a_rust_program_meets_unknown_outcomes_compactions_and_lost_locks() {
+fn rust_client_observes_unknown_outcomes_compactions_and_lost_locks() {
     let dev = start("-n 1 --faults=lost-reply,compacted-watch,expired-lease");
     let store = Store::new([address(&dev, 0)], TIMEOUT).unwrap();
-    let hasty = store.with_timeout(Duration::from_secs(2));
+    let short_timeout_store = store.with_timeout(Duration::from_secs(2));
     let mut count = 0;
     eventually("an outcome is unknown", || {
         count += 1;
-        matches!(hasty.increment("counter", 1), Err(StoreError::Unknown(_)))
+        matches!(short_timeout_store.increment("counter", 1), Err(StoreError::Unknown(_)))
     });
     assert_eq!(store.increment("counter", 0).unwrap(), count);
     let mut watch = store.watch("counter").unwrap();
@@ -136,7 +147,7 @@ fn a_rust_program_meets_unknown_outcomes_compactions_and_lost_locks() {
 }
 
 #[test]
-fn a_long_lease_is_never_starved() {
+fn expired_lease_fault_spares_a_long_lease() {
     let dev = start("-n 1 --faults=expired-lease --seed 1");
     let store = Store::new([address(&dev, 0)], TIMEOUT).unwrap();
     let lease = store.grant(Duration::from_secs(61)).unwrap();
@@ -163,7 +174,7 @@ fn the_rust_examples_pass_with_ten_seeds() {
     for seed in 1..=10 {
         let dev = start(&format!("--faults --seed {seed}"));
         let mut clock = Clock::default();
-        // By then a member has failed.
+        // The examples repeat for 12 seconds, which is long enough for a fault to hit a member.
         let members = [0, 1, 2].map(|id| address(&dev, id));
         let end = clock.now() + Nanos::secs(12);
         let result = (0..).take_while(|_| clock.now() < end).try_for_each(|_| run_rust_examples(&members));
@@ -177,30 +188,33 @@ fn summary(printed: &str) -> &str {
     printed.lines().find(|line| line.starts_with("faults (seed")).expect(printed)
 }
 
-fn written(revision: Revision) -> Outcome {
+fn write_outcome(revision: Revision) -> Outcome {
     let revision = Some(change_count(revision));
     Outcome::Done { revision, answers: vec![CommandReply::Written { modified: revision }] }
 }
 
-fn found(mut read: RangeResponse) -> Outcome {
+fn read_outcome(mut response: RangeResponse) -> Outcome {
     let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
-    let answer = read.kvs.pop().map_or(CommandReply::Missing, |it| {
-        let created = count(it.create_revision);
-        let modified = count(it.mod_revision);
-        let metadata = Some(Metadata { created, modified, version: it.version.cast_unsigned() });
-        CommandReply::Value { value: Data(it.value), metadata }
+    let reply = response.kvs.pop().map_or(CommandReply::Missing, |key_value| {
+        let created = count(key_value.create_revision);
+        let modified = count(key_value.mod_revision);
+        let metadata = Some(Metadata { created, modified, version: key_value.version.cast_unsigned() });
+        CommandReply::Value { value: Data(key_value.value), metadata }
     });
-    Outcome::Done { revision: Some(count(read.header.unwrap().revision)), answers: vec![answer] }
+    Outcome::Done { revision: Some(count(response.header.unwrap().revision)), answers: vec![reply] }
 }
 
-/// A refusal counts as not done, so the checker sees it if one takes effect.
-fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History {
+/// Records the history of one etcd client that reads and writes until `is_over` is set. A rejected request is recorded
+/// as not done, so that the checker fails if the request takes effect anyway.
+fn record_etcd_history(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History {
     let mut history = History::new();
     let mut clock = Clock::default();
     for number in (client..).take_while(|_| !is_over.load(Ordering::Acquire)) {
         let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
         if etcd.1.is_empty() {
-            etcd.1 = etcd.call("Auth/Authenticate", login).map_or(String::new(), |it: AuthenticateResponse| it.token);
+            etcd.1 = etcd
+                .call("Auth/Authenticate", login)
+                .map_or(String::new(), |response: AuthenticateResponse| response.token);
         }
         let key = format!("k{}", number % 5);
         let value = format!("e{client}-{number}");
@@ -213,19 +227,24 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
                 client,
                 vec![StoreCommand::Put { key: key.as_str().into(), value: value.as_str().into() }],
             );
-            (id, etcd.put(&key, &value).map(|it| written(Revision(it.header.unwrap().revision.cast_unsigned()))))
+            (
+                id,
+                etcd.put(&key, &value)
+                    .map(|response| write_outcome(Revision(response.header.unwrap().revision.cast_unsigned()))),
+            )
         } else {
             let invoke = if is_stale { History::invoke_stale } else { History::invoke };
             let id = invoke(&mut history, now, client, vec![StoreCommand::Get { key: key.as_str().into() }]);
-            (id, etcd.get(&key, is_stale).map(found))
+            (id, etcd.get(&key, is_stale).map(read_outcome))
         };
         let outcome = result.unwrap_or_else(|error| {
-            let has = |words: &str| error.text.contains(words);
-            if has("invalid auth token") {
+            let error_contains = |text: &str| error.text.contains(text);
+            if error_contains("invalid auth token") {
                 etcd.1.clear();
             }
-            let is_rejection =
-                ["too many requests", "no leader", "invalid auth token", "Connection refused"].into_iter().any(has);
+            let is_rejection = ["too many requests", "no leader", "invalid auth token", "Connection refused"]
+                .into_iter()
+                .any(error_contains);
             if is_rejection || !is_write { Outcome::NotDone } else { Outcome::Unknown }
         });
         history.end(clock.now().0, id, outcome);
@@ -234,15 +253,16 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
     history
 }
 
-/// Holds a key for as long as its lease lasts. The end counts as a deletion that begins when the last refresh runs
-/// out, so the checker sees it if a lease ends early.
-fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
+/// Records the history of a key that is attached to a lease, and refreshes the lease until it is lost or `is_over` is
+/// set. The expiry is recorded as a deletion that is invoked one TTL after the last refresh began, so that the checker
+/// fails if the lease expires early.
+fn record_lease_history(store: &Store, key: &str, is_over: &AtomicBool) -> History {
     let mut history = History::new();
     let mut clock = Clock::default();
     let mut refreshed_at = clock.now();
     let Ok(lease) = store.grant(Duration::from_secs(1)) else { return history };
     let id = history.invoke(clock.now().0, 0, vec![StoreCommand::Put { key: key.into(), value: "".into() }]);
-    let outcome = store.put_with_lease(key, "", lease).map_or(Outcome::Unknown, written);
+    let outcome = store.put_with_lease(key, "", lease).map_or(Outcome::Unknown, write_outcome);
     history.end(clock.now().0, id, outcome);
     while let now = clock.now()
         && !is_over.load(Ordering::Acquire)
@@ -268,44 +288,46 @@ fn a_history_under_all_faults_is_linearizable() {
     etcd.call::<()>("Auth/UserGrantRole", AuthUserGrantRoleRequest { user: root(), role: root() }).unwrap();
     etcd.call::<()>("Auth/AuthEnable", ()).unwrap();
     let credentials = Some(Credentials { user: root(), password: secret() });
-    let native = Clients::start(&members, credentials.clone());
+    let native_clients = Clients::start(&members, credentials.clone());
     let store = Store::with_options(&members, TIMEOUT, ClientOptions { credentials, ..Default::default() }).unwrap();
     let watcher = store.clone();
     thread::spawn(move || while watcher.watch("k").is_ok_and(|mut watch| watch.any(|change| change.is_err())) {});
     let mut histories = thread::scope(|scope| {
-        let by_etcd = [0, 1, 2].map(|id| {
+        let etcd_threads = [0, 1, 2].map(|id| {
             let etcd = Etcd::at(&members[id]);
-            scope.spawn(move || history_by_etcd(etcd, CLIENTS + id as u64, is_over))
+            scope.spawn(move || record_etcd_history(etcd, CLIENTS + id as u64, is_over))
         });
-        let of_leases = scope.spawn(|| {
+        let lease_thread = scope.spawn(|| {
             let numbers = (0..).take_while(|_| !is_over.load(Ordering::Acquire));
-            Vec::from_iter(numbers.map(|number| history_of_lease(&store, &format!("held/{number}"), is_over)))
+            Vec::from_iter(numbers.map(|number| record_lease_history(&store, &format!("held/{number}"), is_over)))
         });
         let log = |id| fs::read_to_string(dev.root().join(format!("n{id}.log"))).unwrap();
-        let has_struck = |kind: Kind| (0..3).any(|id| log(id).contains(&format!("{}: ", kind.name())));
-        let mut of_members = ["crash leader", "pause leader", "partition leader | rest"].into_iter();
+        let was_injected = |kind: Kind| (0..3).any(|id| log(id).contains(&format!("{}: ", kind.name())));
+        let mut member_faults = ["crash leader", "pause leader", "partition leader | rest"].into_iter();
         for _ in 0..30 {
             thread::sleep(Duration::from_secs(2));
-            match of_members.next() {
+            match member_faults.next() {
                 Some(fault) => _ = dev.fault(&format!("{fault} for=1s")),
-                None if Kind::all().all(has_struck) => break,
+                None if Kind::all().all(was_injected) => break,
                 None => {}
             }
         }
         is_over.store(true, Ordering::Release);
-        Vec::from_iter(by_etcd.map(|thread| thread.join().unwrap()).into_iter().chain(of_leases.join().unwrap()))
+        Vec::from_iter(
+            etcd_threads.map(|thread| thread.join().unwrap()).into_iter().chain(lease_thread.join().unwrap()),
+        )
     });
-    histories.extend(native.stop().0);
+    histories.extend(native_clients.stop().0);
     store.close();
     let printed = dev.stop();
     println!("{}", summary(&printed));
     assert!(Kind::all().all(|kind| summary(&printed).contains(kind.name())), "{printed}");
-    assert!(["crashed for", "paused for", "partitioned"].iter().all(|it| printed.contains(it)), "{printed}");
+    assert!(["crashed for", "paused for", "partitioned"].iter().all(|text| printed.contains(text)), "{printed}");
     assert!(assert_linearizable(&History::merge(histories, &LeftOut::default())) > 100);
 }
 
 #[test]
-fn the_summary_has_the_command_to_repeat_and_a_wrong_kind_gets_the_right_ones() {
+fn summary_shows_how_to_repeat_the_run_and_an_unknown_fault_lists_the_valid_ones() {
     let temporary = tempfile::tempdir().unwrap();
     let script = "pid() { cat $(dirname $IOS_CONFIG)/n0/member/LOCK; }; first=$(pid)
         while [ \"$(pid)\" = $first ]; do sleep 0.2; done; exit 7";
@@ -319,33 +341,35 @@ fn the_summary_has_the_command_to_repeat_and_a_wrong_kind_gets_the_right_ones() 
 }
 
 #[test]
-fn the_variable_is_rejected_on_real_data_and_for_several_members() {
+fn faults_variable_is_rejected_on_real_data_and_for_several_members() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "real", "data"]);
     cluster.kill(0);
-    let several = Cluster::prepare(3, "");
-    fs::remove_dir_all(several.data(0)).unwrap();
-    for (cluster, words) in [(&cluster, "may hold real data"), (&several, "not the bootstrap of a single member")] {
+    let three_members = Cluster::prepare(3, "");
+    fs::remove_dir_all(three_members.data(0)).unwrap();
+    for (cluster, reason) in
+        [(&cluster, "may hold real data"), (&three_members, "not the bootstrap of a single member")]
+    {
         let mut serve = cluster.command(&["serve", "--init", "--id", "0"]);
         serve.arg("--data");
         let mut etcd = Command::new(IOS);
         etcd.args(["etcd", "--initial-cluster-state=existing", "--data-dir"]);
         for command in [&mut serve, &mut etcd] {
             let (code, printed) = code_and_text(command.arg(cluster.data(0)).env("IOS_FAULTS", "all"));
-            assert!(code == 2 && printed.contains(words), "{printed}");
+            assert!(code == 2 && printed.contains(reason), "{printed}");
         }
         assert!(!cluster.disk(0).join("for-tests").exists());
     }
 }
 
 #[test]
-fn faults_need_variable_and_mark_and_the_mark_stays() {
+fn faults_need_the_variable_and_the_test_marker_and_the_marker_persists() {
     let root = tempfile::tempdir().unwrap();
     let host = crate::fixture::unique_loopback_address();
     let member = format!("{host}:2379");
     let ios = |line: String| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         command.args(line.split_whitespace()).current_dir(&root).env("IOS_ENDPOINTS", &member);
         command
     };
@@ -354,8 +378,8 @@ fn faults_need_variable_and_mark_and_the_mark_stays() {
         let mut etcd = ios(format!("etcd {urls} --listen-peer-urls http://{host}:2380"));
         let log = root.path().join("log");
         let _etcd = Process::start(etcd.env("IOS_FAULTS", variable).stderr(fs::File::create(&log).unwrap()));
-        for words in ["ready to serve", "was created to test clients"] {
-            eventually(words, || fs::read_to_string(&log).unwrap().contains(words));
+        for text in ["ready to serve", "was created to test clients"] {
+            eventually(text, || fs::read_to_string(&log).unwrap().contains(text));
         }
         assert_eq!((0..50).any(|_| Etcd::at(&member).put("a", "").is_err()), !variable.is_empty());
         for command in ["status", "doctor"] {

@@ -1,8 +1,8 @@
 //! `ios health`, `ios doctor` and the slow request log, with healthy members and with many kinds of faults.
 
 use crate::fixture::{
-    Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, diagnostics, send_request},
+    Cluster, IOS, clean_environment,
+    doctor::{SLOW_ELECTIONS, diagnostics, run_with_json_output},
     eventually,
     http::get,
 };
@@ -18,8 +18,8 @@ use std::{
 #[test]
 fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     let mut cluster = Cluster::start(3, "");
-    eventually("all members are healthy", || send_request(&cluster, &["health"]).1 == 0);
-    let (lines, _) = send_request(&cluster, &["health"]);
+    eventually("all members are healthy", || run_with_json_output(&cluster, &["health"]).1 == 0);
+    let (lines, _) = run_with_json_output(&cluster, &["health"]);
     assert_eq!(
         lines.iter().map(|line| line["who"].as_str().unwrap()).collect::<Vec<_>>(),
         ["n0", "n1", "n2", "cluster"]
@@ -29,7 +29,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
 
     // One endpoint is enough to find all members.
     let endpoint = cluster.client_address(1).to_string();
-    assert_eq!(send_request(&cluster, &["health", "--endpoints", &endpoint]).0.len(), 4);
+    assert_eq!(run_with_json_output(&cluster, &["health", "--endpoints", &endpoint]).0.len(), 4);
 
     // Under an orchestrator, the host name of a stopped member does not resolve.
     let with_bad_host = format!("gone.invalid:8080,{endpoint}");
@@ -37,32 +37,38 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
         let output = cluster.command(command).args(["--endpoints", &with_bad_host]).output().unwrap();
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    let (lines, code) = send_request(&cluster, &["health", "--endpoints", &with_bad_host]);
-    let failed = lines.iter().filter(|line| line["healthy"] == false).collect::<Vec<_>>();
-    assert!(code == 8 && failed.len() == 1 && failed[0]["address"] == "gone.invalid:8080", "{lines:?}");
+    let (lines, code) = run_with_json_output(&cluster, &["health", "--endpoints", &with_bad_host]);
+    let unhealthy_lines = lines.iter().filter(|line| line["healthy"] == false).collect::<Vec<_>>();
+    assert!(
+        code == 8 && unhealthy_lines.len() == 1 && unhealthy_lines[0]["address"] == "gone.invalid:8080",
+        "{lines:?}"
+    );
 
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     cluster.kill(follower);
-    let (lines, code) = send_request(&cluster, &["health"]);
+    let (lines, code) = run_with_json_output(&cluster, &["health"]);
     let unhealthy = |position: usize| lines[position]["healthy"] == false;
     assert!(
         code == 8 && (0..4).all(|position| unhealthy(position) == (position == usize::from(follower))),
         "{lines:?}"
     );
-    let found = diagnostics(&cluster);
-    let is_silent = |(node, what): &(Option<u64>, String)| {
-        *node == Some(u64::from(follower)) && what.starts_with("it does not answer (")
+    let entries = diagnostics(&cluster);
+    let is_follower_unreachable = |(node, problem): &(Option<u64>, String)| {
+        *node == Some(u64::from(follower)) && problem.starts_with("it does not answer (")
     };
-    assert!(found.len() == 1 && is_silent(&found[0]), "{found:?}");
+    assert!(entries.len() == 1 && is_follower_unreachable(&entries[0]), "{entries:?}");
 
     cluster.kill((leader + 2) % 3);
     eventually("the leader steps down", || cluster.status(leader).is_some_and(|status| status.leader.is_none()));
-    let (lines, code) = send_request(&cluster, &["health"]);
-    let why = lines[3]["why_not"].as_str().unwrap();
-    assert!(code == 6 && why.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
-    let (found, code) = send_request(&cluster, &["doctor"]);
-    assert!(code == 6 && found[0]["what"].as_str().unwrap().starts_with("new writes cannot be committed"), "{found:?}");
+    let (lines, code) = run_with_json_output(&cluster, &["health"]);
+    let reason = lines[3]["why_not"].as_str().unwrap();
+    assert!(code == 6 && reason.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
+    let (entries, code) = run_with_json_output(&cluster, &["doctor"]);
+    assert!(
+        code == 6 && entries[0]["what"].as_str().unwrap().starts_with("new writes cannot be committed"),
+        "{entries:?}"
+    );
 }
 
 #[test]
@@ -73,24 +79,24 @@ fn doctor_finds_misconfigured_members() {
     cluster.start_member(1);
     eventually("both members have read the configuration", || (0..2).all(|id| cluster.status(id).is_some()));
     // n2 starts with a configuration that has a different client address for n0.
-    let other = config.replace(&cluster.client_address(0).to_string(), "localhost:7200");
-    fs::write(cluster.config(), other).unwrap();
+    let changed_config = config.replace(&cluster.client_address(0).to_string(), "localhost:7200");
+    fs::write(cluster.config(), changed_config).unwrap();
     cluster.start_member(2);
     eventually("all members know the leader", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
     });
     fs::write(cluster.config(), config).unwrap();
 
-    let found = diagnostics(&cluster);
+    let entries = diagnostics(&cluster);
     let has_diagnostic =
-        |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
-    assert!(has_diagnostic(0, "it may open 1000 files, but "), "{found:?}");
-    assert!(has_diagnostic(0, "a power loss destroys writes"), "{found:?}");
+        |node: u64, text: &str| entries.iter().any(|(id, problem)| *id == Some(node) && problem.contains(text));
+    assert!(has_diagnostic(0, "it may open 1000 files, but "), "{entries:?}");
+    assert!(has_diagnostic(0, "a power loss destroys writes"), "{entries:?}");
     assert!(
         has_diagnostic(2, "configurations of other members: client = \"localhost:7200\" for member 0"),
-        "{found:?}"
+        "{entries:?}"
     );
-    assert_eq!(found.len(), 3, "{found:?}");
+    assert_eq!(entries.len(), 3, "{entries:?}");
 }
 
 /// The highest count of unplanned elections among the members, according to their metrics.
@@ -123,7 +129,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
     assert!(unplanned_elections(&cluster) <= 2, "only the elections at bootstrap may count as unplanned");
 
     cluster.kill((cluster.leader() + 1) % 3);
-    assert_eq!(send_request(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");
+    assert_eq!(run_with_json_output(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");
 }
 
 #[test]
@@ -140,8 +146,11 @@ fn doctor_reports_frequent_unplanned_elections() {
             break;
         }
     }
-    let found = diagnostics(&cluster);
-    assert!(found.iter().any(|(_, what)| what.contains("unplanned elections in the last 10 minutes")), "{found:?}");
+    let entries = diagnostics(&cluster);
+    assert!(
+        entries.iter().any(|(_, problem)| problem.contains("unplanned elections in the last 10 minutes")),
+        "{entries:?}"
+    );
 }
 
 #[test]
@@ -159,7 +168,7 @@ fn two_clusters_are_not_mistaken_for_one() {
     clusters.iter().for_each(|cluster| _ = cluster.leader());
     let endpoints = clusters.each_ref().map(|cluster| cluster.client_address(0).to_string()).join(",");
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     let output = command.args(["doctor", "-o", "simple", "--endpoints", &endpoints]).output().unwrap();
     let printed = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.code() == Some(8) && printed.contains("it belongs to another cluster than n0"), "{printed}");

@@ -20,9 +20,9 @@ fn source_of(cluster: &Cluster) -> String {
 
 #[test]
 fn import_copies_keys_changes_and_leases() {
-    let from = cluster();
-    let to = cluster();
-    let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
+    let source_cluster = cluster();
+    let target_cluster = cluster();
+    let store = Store::new(source_cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
         // A thousand of these values do not fit into one reply.
@@ -33,76 +33,83 @@ fn import_copies_keys_changes_and_leases() {
     }
     // `store` keeps this lease alive in the source cluster. The import must keep the copied lease alive in the target.
     let ttl = Nanos::secs(4);
-    let kept_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
-    store.put_with_lease("kept", "1", kept_lease.id()).unwrap();
-    let mut import = Import::start(&to, &source_of(&from), &[]);
+    let refreshed_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
+    store.put_with_lease("kept", "1", refreshed_lease.id()).unwrap();
+    let mut import = Import::start(&target_cluster, &source_of(&source_cluster), &[]);
     import.expect("3001 keys are copied");
     let copied_at = Instant::now();
-    assert!(revision(&to) > revision(&from) + 1_000_000);
+    assert!(revision(&target_cluster) > revision(&source_cluster) + 1_000_000);
 
-    let short_lease = from.ios(&["lease", "grant", "1s"]).trim().to_owned();
-    from.ios(&["put", "ending", "1", "--lease", &short_lease]);
-    eventually("a key is copied", || to.ios(&["count"]) == "3002\n");
-    from.ios(&["txn", "put many/0/0000 new; delete many/1/0000"]);
-    from.ios(&["delete", "--prefix", "many/2/"]);
-    eventually("the changes are copied, and the lease has expired", || to.ios(&["count"]) == "2000\n");
+    let short_lease = source_cluster.ios(&["lease", "grant", "1s"]).trim().to_owned();
+    source_cluster.ios(&["put", "ending", "1", "--lease", &short_lease]);
+    eventually("a key is copied", || target_cluster.ios(&["count"]) == "3002\n");
+    source_cluster.ios(&["txn", "put many/0/0000 new; delete many/1/0000"]);
+    source_cluster.ios(&["delete", "--prefix", "many/2/"]);
+    eventually("the changes are copied, and the lease has expired", || target_cluster.ios(&["count"]) == "2000\n");
     eventually("an unrefreshed lease would have expired", || copied_at.elapsed() > Duration::from_nanos(ttl.0));
-    assert_eq!(to.ios(&["lease", "show", &kept_lease.id().to_string()]).lines().last(), Some("kept"));
-    // Nobody refreshes the copied lease after the import has ended.
+    assert_eq!(target_cluster.ios(&["lease", "show", &refreshed_lease.id().to_string()]).lines().last(), Some("kept"));
+    // Compare the stores while the import still runs, because nobody refreshes the copied lease after it has exited.
     let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(keys(&from), keys(&to));
+    assert_eq!(keys(&source_cluster), keys(&target_cluster));
 
-    let ImportOutput { code, answer, .. } = import.end();
-    let expected_response = format!(
+    let ImportOutput { code, stdout, .. } = import.interrupt();
+    let expected_output = format!(
         "safe to switch: both stores have the same 2000 keys and 1 leases, as of revision {} of etcd",
-        revision(&from)
+        revision(&source_cluster)
     );
-    assert_eq!((code, answer.trim()), (Some(0), &*expected_response));
+    assert_eq!((code, stdout.trim()), (Some(0), &*expected_output));
     // A client that reads from the target at a revision of the source gets an error, and must read again.
-    let old_read = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
+    let old_read =
+        target_cluster.command(&["get", "kept", "--at", &revision(&source_cluster).to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));
 }
 
 #[test]
 fn an_interrupted_import_can_be_restarted() {
-    let from = cluster();
-    let to = cluster();
-    from.ios(&["txn", "put a 1; put b 1; put c 1"]);
-    let source = source_of(&from);
-    let mut import = Import::start(&to, &source, &[]);
+    let source_cluster = cluster();
+    let target_cluster = cluster();
+    source_cluster.ios(&["txn", "put a 1; put b 1; put c 1"]);
+    let source = source_of(&source_cluster);
+    let mut import = Import::start(&target_cluster, &source, &[]);
     import.expect("3 keys are copied");
     drop(import);
-    from.ios(&["txn", "put a 2; delete b"]);
-    let refused = Import::start(&to, &source, &[]).wait();
-    assert!(refused.code == Some(4) && refused.notices.contains("Ios has 3 keys; to import"), "{refused:?}");
-    let mut import = Import::start(&to, &source, &["--replace", "--json"]);
+    source_cluster.ios(&["txn", "put a 2; delete b"]);
+    let rejected_import = Import::start(&target_cluster, &source, &[]).wait();
+    assert!(
+        rejected_import.code == Some(4) && rejected_import.notices.contains("Ios has 3 keys; to import"),
+        "{rejected_import:?}"
+    );
+    let mut import = Import::start(&target_cluster, &source, &["--replace", "--json"]);
     import.expect("2 keys are copied");
-    assert_eq!(to.ios(&["ls"]), "a, 2\nc, 1\n");
+    assert_eq!(target_cluster.ios(&["ls"]), "a, 2\nc, 1\n");
 
     // Clients must not switch over while the source still gets writes.
     let should_stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !should_stop.load(Ordering::Relaxed) {
-                from.ios(&["incr", "n"]);
+                source_cluster.ios(&["incr", "n"]);
             }
         });
-        let ended = import.end();
+        let output = import.interrupt();
         should_stop.store(true, Ordering::Relaxed);
-        assert!(ended.code == Some(4) && ended.notices.contains("programs still write to etcd"), "{ended:?}");
+        assert!(output.code == Some(4) && output.notices.contains("programs still write to etcd"), "{output:?}");
     });
-    let mut import = Import::start(&to, &source, &["--replace", "--json"]);
+    let mut import = Import::start(&target_cluster, &source, &["--replace", "--json"]);
     import.expect("3 keys are copied");
-    let ImportOutput { code, answer, .. } = import.end();
-    let summary: serde_json::Value = serde_json::from_str(&answer).unwrap();
-    assert_eq!((code, &summary["keys"], &summary["etcd_revision"]), (Some(0), &3.into(), &revision(&from).into()));
+    let ImportOutput { code, stdout, .. } = import.interrupt();
+    let summary: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert_eq!(
+        (code, &summary["keys"], &summary["etcd_revision"]),
+        (Some(0), &3.into(), &revision(&source_cluster).into())
+    );
 }
 
 #[test]
 fn import_errors_state_their_cause() {
-    let to = cluster();
+    let target_cluster = cluster();
     let run_import = |source: &str| {
-        let output = to.command(&["import", "--etcd", source]).output().unwrap();
+        let output = target_cluster.command(&["import", "--etcd", source]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     let unused_host = unique_loopback_address();
@@ -112,42 +119,42 @@ fn import_errors_state_their_cause() {
         (format!("ftp://{unused_host}:1"), 2, "begins with http:// or https://"),
         ("nowhere".to_owned(), 2, "is not an address"),
         // The peer port speaks another protocol.
-        (format!("http://{}", to.peer_address(0)), 6, "etcd: "),
+        (format!("http://{}", target_cluster.peer_address(0)), 6, "etcd: "),
     ] {
-        let (code, printed) = run_import(&source);
-        assert!(code == Some(expected_code) && printed.contains(text), "{source}: {code:?} {printed}");
+        let (code, stderr) = run_import(&source);
+        assert!(code == Some(expected_code) && stderr.contains(text), "{source}: {code:?} {stderr}");
     }
 }
 
 #[test]
 fn migration_page_import_works() {
-    let from = cluster();
-    let to = cluster();
-    let leases = [(); 2].map(|()| from.ios(&["lease", "grant", "60s"]).trim().to_owned());
-    from.ios(&["put", "a", "1", "--lease", &leases[0]]);
-    from.ios(&["put", "b", "1", "--lease", &leases[1]]);
-    from.ios(&["put", "c", "1"]);
+    let source_cluster = cluster();
+    let target_cluster = cluster();
+    let leases = [(); 2].map(|()| source_cluster.ios(&["lease", "grant", "60s"]).trim().to_owned());
+    source_cluster.ios(&["put", "a", "1", "--lease", &leases[0]]);
+    source_cluster.ios(&["put", "b", "1", "--lease", &leases[1]]);
+    source_cluster.ios(&["put", "c", "1"]);
     let [(command, printed)] = &transcript(PAGE)[..] else { panic!("expected exactly one command") };
-    let command = command.replace(ADDRESSES[0], &from.etcd_address(0).to_string());
+    let command = command.replace(ADDRESSES[0], &source_cluster.etcd_address(0).to_string());
     let command = command.strip_suffix(" --config ios.toml").expect("the command selects the Ios cluster");
-    let (notices, answer) = printed.split_once("^C\n").expect("Ctrl-C is pressed");
-    let (first, last) = notices.trim_end().split_once('\n').expect("there are two notices");
-    let mut import = Import::run(&mut to.command(&command.split(' ').skip(1).collect::<Vec<_>>()));
-    import.expect(first);
-    from.ios(&["put", "c", "2"]);
-    import.expect(last);
-    let ended = import.end();
-    assert_eq!((ended.code, &*ended.answer), (Some(0), answer));
+    let (notices, expected_stdout) = printed.split_once("^C\n").expect("Ctrl-C is pressed");
+    let (first_notice, last_notice) = notices.trim_end().split_once('\n').expect("there are two notices");
+    let mut import = Import::run(&mut target_cluster.command(&command.split(' ').skip(1).collect::<Vec<_>>()));
+    import.expect(first_notice);
+    source_cluster.ios(&["put", "c", "2"]);
+    import.expect(last_notice);
+    let output = import.interrupt();
+    assert_eq!((output.code, &*output.stdout), (Some(0), expected_stdout));
 }
 
 #[test]
 fn import_respects_the_request_limit_and_reports_an_oversized_key() {
-    let from = cluster();
-    let to = Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n");
-    to.leader();
-    let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
+    let source_cluster = cluster();
+    let target_cluster = Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n");
+    target_cluster.leader();
+    let store = Store::new(source_cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     (0..10).for_each(|key| _ = store.put(key.to_string(), vec![b'v'; 200_000]).unwrap());
-    let mut import = Import::start(&to, &source_of(&from), &[]);
+    let mut import = Import::start(&target_cluster, &source_of(&source_cluster), &[]);
     import.expect("10 keys are copied");
     store.put("long", vec![b'v'; 300_000]).unwrap();
     let ImportOutput { code, notices, .. } = import.wait();

@@ -29,7 +29,7 @@ fn call(cluster: &Cluster, id: u8, path: &str, body: &str) -> u16 {
     .0
 }
 
-/// Starts a call without waiting for its end. Dropping the socket cancels the call.
+/// Starts a call without waiting for its response. Dropping the socket cancels the call.
 fn start_call(cluster: &Cluster, id: u8, path: &str, body: &str) -> TcpStream {
     let mut socket = connect(cluster.etcd_address(id));
     write!(socket, "POST /v3/{path} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
@@ -51,15 +51,18 @@ fn calls_are_counted_by_method_and_code() {
     assert_eq!(value("grpc_server_handling_seconds_count", put), 3.0);
     assert!(value("grpc_server_handling_seconds_sum", put) > 0.0);
     assert_eq!(value("etcd_server_proposals_failed_total", ""), 0.0);
-    assert_eq!(["grpc_server_msg_received_total", "grpc_server_msg_sent_total"].map(|it| value(it, put)), [3.0, 2.0]);
+    assert_eq!(
+        ["grpc_server_msg_received_total", "grpc_server_msg_sent_total"].map(|name| value(name, put)),
+        [3.0, 2.0]
+    );
     // Two puts had a one-byte key and a one-byte value. Each of these four fields takes 3 bytes, including its protobuf
     // tag and length.
     assert_eq!(value("etcd_network_client_grpc_received_bytes_total", ""), 12.0);
     assert!(value("etcd_network_client_grpc_sent_bytes_total", "") > 0.0);
 
-    let sent = value("etcd_network_client_grpc_sent_bytes_total", "");
+    let sent_bytes = value("etcd_network_client_grpc_sent_bytes_total", "");
     let socket = start_call(&cluster, 0, "watch", r#"{"create_request": {"key": "YQ=="}}"#);
-    eventually("the watch is created", || value("etcd_network_client_grpc_sent_bytes_total", "") > sent);
+    eventually("the watch is created", || value("etcd_network_client_grpc_sent_bytes_total", "") > sent_bytes);
     let watch = r#"grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
     assert_eq!((value("grpc_server_started_total", watch), value("grpc_server_handled_total", watch)), (1.0, 0.0));
     drop(socket);
@@ -68,7 +71,7 @@ fn calls_are_counted_by_method_and_code() {
 }
 
 #[test]
-fn operations_count_in_transactions_too_and_a_lock_has_no_duration() {
+fn operations_in_transactions_are_counted_and_lock_calls_record_no_latency() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let value = |name: &str, labels| value(&cluster, 0, name, labels);
@@ -79,7 +82,7 @@ fn operations_count_in_transactions_too_and_a_lock_has_no_duration() {
         assert_eq!(call(&cluster, 0, path, body), 200);
     }
     assert_eq!(
-        ["put", "range", "delete", "txn"].map(|it| value(&format!("etcd_mvcc_{it}_total"), "")),
+        ["put", "range", "delete", "txn"].map(|operation| value(&format!("etcd_mvcc_{operation}_total"), "")),
         [2., 1., 1., 1.]
     );
     assert_eq!(value("etcd_debugging_mvcc_keys_total", ""), 1.0);
@@ -162,10 +165,10 @@ fn sizes_are_never_zero() {
         }
     };
     let mut cluster = Cluster::prepare(2, "");
-    cluster.launch(0, "", &["--init"]);
+    cluster.start_member_with_options(0, "", &["--init"]);
     cluster.await_role(0, iosdb_core::message::ReportedRole::Bootstrapping);
     assert_sizes(&cluster, "before the first election");
-    cluster.launch(1, "", &["--init"]);
+    cluster.start_member_with_options(1, "", &["--init"]);
     cluster.leader();
     assert_sizes(&cluster, "in a new cluster");
     cluster.ios(&["put", "a", "1"]);
@@ -189,7 +192,7 @@ fn member_failures_update_leader_and_peer_metrics() {
         assert!(value(&cluster, old_leader, "etcd_network_peer_sent_bytes_total", &label("To", id)) > 0.0);
         assert!(value(&cluster, id, "etcd_network_peer_received_bytes_total", &label("From", old_leader)) > 0.0);
         assert_eq!(
-            ["has", "is"].map(|verb| value(&cluster, id, &format!("etcd_server_{verb}_leader"), "")),
+            ["has", "is"].map(|prefix| value(&cluster, id, &format!("etcd_server_{prefix}_leader"), "")),
             [1.0, 0.0]
         );
     }

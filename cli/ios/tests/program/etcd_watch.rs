@@ -12,7 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a write waits for its response. A member answers within 5 seconds even without a leader, so this is longer.
+/// How long a write waits for its response. A member responds within 5 seconds even without a leader, so this is
+/// longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A watch that is idle for this long is reopened at another member.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,9 +36,9 @@ fn post(address: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::R
 fn put(members: &[SocketAddr], value: &str) {
     let body = json!({"key": KEY, "value": value}).to_string();
     let succeeds = |address: &SocketAddr| {
-        let mut answer = String::new();
+        let mut response = String::new();
         let socket = post(*address, "/v3/kv/put", &body, RESPONSE_TIMEOUT);
-        socket.and_then(|mut socket| socket.read_to_string(&mut answer)).is_ok() && answer.contains(" 200 OK")
+        socket.and_then(|mut socket| socket.read_to_string(&mut response)).is_ok() && response.contains(" 200 OK")
     };
     assert!(members.iter().cycle().take(1000).any(succeeds), "no member accepts a write");
 }
@@ -83,23 +84,23 @@ impl WatchState {
 
 /// Watches the key until the final value arrives. Returns the number of events and of progress notifications.
 fn watch(members: &[SocketAddr]) -> (u64, usize) {
-    let mut seen = WatchState::default();
+    let mut state = WatchState::default();
     let mut notifications = 0;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for address in members.iter().cycle() {
-        assert!(begun.elapsed() < TEST_TIMEOUT, "the final event never arrived; events seen: {}", seen.version);
-        let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
+        assert!(started_at.elapsed() < TEST_TIMEOUT, "the final event never arrived; events seen: {}", state.version);
+        let create = json!({"create_request": {"key": KEY, "start_revision": state.revision + 1}});
         let body = create.to_string() + &json!({"progress_request": {}}).to_string().repeat(20);
         let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
         // Each message is one line. The lines between them are HTTP chunk lengths.
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
             // If the member dies, its last line may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };
-            let before = seen.progress_revision;
-            if seen.process(&message["result"]) {
-                return (seen.version, notifications);
+            let before = state.progress_revision;
+            if state.process(&message["result"]) {
+                return (state.version, notifications);
             }
-            notifications += usize::from(seen.progress_revision > before);
+            notifications += usize::from(state.progress_revision > before);
         }
     }
     unreachable!("there are members")
@@ -118,9 +119,10 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
             scope.spawn(move || watch(&members))
         });
         scope.spawn(|| {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let mut written = 0;
-            while (!should_stop.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < TEST_TIMEOUT {
+            while (!should_stop.load(Ordering::Relaxed) || written < WRITES_MIN) && started_at.elapsed() < TEST_TIMEOUT
+            {
                 put(&members, "MQ==");
                 written += 1;
             }
@@ -139,8 +141,8 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
         }
         cluster.leader();
         should_stop.store(true, Ordering::Relaxed);
-        let seen = watches.map(|watch| watch.join().unwrap());
-        assert!(seen.iter().all(|(events, _)| *events == seen[0].0 && *events > WRITES_MIN), "{seen:?}");
-        assert!(seen.iter().any(|(_, notifications)| *notifications > 0), "{seen:?}");
+        let results = watches.map(|watch| watch.join().unwrap());
+        assert!(results.iter().all(|(events, _)| *events == results[0].0 && *events > WRITES_MIN), "{results:?}");
+        assert!(results.iter().any(|(_, notifications)| *notifications > 0), "{results:?}");
     });
 }

@@ -7,6 +7,7 @@ fn events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
     code_and_text(cluster.command(&["events", "--limit", "999"]).args(options))
 }
 
+/// Waits until `ios events` lists an event of `member` that contains `text`.
 fn expect(cluster: &Cluster, member: u8, text: &str) {
     let is_match = |line: &str| line.contains(&format!("  n{member}  ")) && line.contains(text);
     eventually(text, || events(cluster, &[]).1.lines().any(is_match));
@@ -48,22 +49,25 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
 fn transfers_changes_of_members_and_conditions_are_events() {
     let cluster = Cluster::start(3, "");
     cluster.ios(&["health", "--wait"]);
-    let old = cluster.leader();
-    let new = (old + 1) % 3;
-    cluster.ios(&["transfer", "--to", &new.to_string()]);
-    expect(&cluster, new, &format!("because n{old} handed over"));
+    let old_leader = cluster.leader();
+    let new_leader = (old_leader + 1) % 3;
+    cluster.ios(&["transfer", "--to", &new_leader.to_string()]);
+    expect(&cluster, new_leader, &format!("because n{old_leader} handed over"));
     for (action, text) in [("ACTIVATE", "error"), ("DEACTIVATE", "ok")] {
         let body = format!(r#"{{"action": "{action}", "alarm": "NOSPACE", "memberID": 1}}"#);
-        assert_eq!(send_request(cluster.client_address(new), "POST /v3/maintenance/alarm", "", body.as_bytes()).0, 200);
+        assert_eq!(
+            send_request(cluster.client_address(new_leader), "POST /v3/maintenance/alarm", "", body.as_bytes()).0,
+            200
+        );
         let is_match = |line: &str| line.split_whitespace().skip(2).take(2).eq([text, "alarm"]);
         eventually(action, || events(&cluster, &[]).1.lines().any(is_match));
     }
-    cluster.ios(&["member", "remove", &old.to_string()]);
-    expect(&cluster, new, &format!("n{old} was removed"));
+    cluster.ios(&["member", "remove", &old_leader.to_string()]);
+    expect(&cluster, new_leader, &format!("n{old_leader} was removed"));
 }
 
 #[test]
-fn a_garbled_file_is_reported_once() {
+fn corrupted_event_file_is_reported_once() {
     let mut cluster = Cluster::start(1, "");
     for is_garbled in [true, false] {
         cluster.ios(&["health", "--wait"]);
@@ -79,7 +83,7 @@ fn a_garbled_file_is_reported_once() {
 }
 
 #[test]
-fn a_stale_call_changes_neither_members_nor_leader_nor_alarms() {
+fn call_in_stale_read_mode_cannot_change_members_leader_or_alarms() {
     let cluster = Cluster::start(3, "");
     cluster.ios(&["health", "--wait"]);
     let leader = cluster.leader();
@@ -92,12 +96,12 @@ fn a_stale_call_changes_neither_members_nor_leader_nor_alarms() {
         );
         serde_json::from_slice::<serde_json::Value>(&reply.2).unwrap()
     };
-    let other = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];
+    let follower_id = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];
     for (path, body) in [
         ("cluster/member/add", r#"{"peerURLs": ["http://127.0.0.1:9"], "isLearner": true}"#.to_owned()),
-        ("cluster/member/remove", format!(r#"{{"ID": {other}}}"#)),
-        ("maintenance/transfer-leadership", format!(r#"{{"targetID": {other}}}"#)),
-        ("maintenance/alarm", format!(r#"{{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": {other}}}"#)),
+        ("cluster/member/remove", format!(r#"{{"ID": {follower_id}}}"#)),
+        ("maintenance/transfer-leadership", format!(r#"{{"targetID": {follower_id}}}"#)),
+        ("maintenance/alarm", format!(r#"{{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": {follower_id}}}"#)),
     ] {
         let reply = post(leader, path, &body).to_string();
         assert!(reply.contains("nothing can be changed"), "{path}: {reply}");

@@ -1,10 +1,12 @@
-//! The formats are frozen: this program reads what earlier versions wrote, and still prints their JSON fields.
+//! The formats are frozen: this version reads what earlier versions wrote, and still prints their JSON fields.
 //!
-//! The script `cli/ios/tests/frozen/record` writes a directory of sample files once for each level (format version).
-//! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
+//! The script `cli/ios/tests/frozen/record` writes a directory of sample files once for each feature level.
+//! `UPDATE_EXPECT` does not touch these files. If a test here fails, a change has broken a guarantee of
 //! `docs/internals/formats.md`.
 
-use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text, http::exchange_bytes};
+use crate::fixture::{
+    Cluster, IOS, assert_success, backups::unformatted_cluster, clean_environment, code_and_text, http::exchange_bytes,
+};
 use iosdb_core::{
     Caller, FIRST_FEATURE_LEVEL, Index, NEWEST_FEATURE_LEVEL, Revision, Time, UnixTime,
     service::{Access, ApplyContext, Service, Timed, Watchable},
@@ -27,7 +29,7 @@ fn directories() -> impl Iterator<Item = PathBuf> {
     })
 }
 
-/// An `ios` command that runs as the user `root`. Its arguments are the words of `line`.
+/// An `ios` command that runs as the user `root`. Its arguments are `line`, split at spaces.
 fn command(cluster: &Cluster, line: &str) -> Command {
     let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
     command.envs([("IOS_USER", "root"), ("IOS_PASSWORD", "marker"), ("IOS_TIMEOUT", "20s")]);
@@ -113,7 +115,7 @@ fn assert_has_the_users(cluster: &Cluster) {
 #[test]
 fn data_directories_open_and_json_keeps_its_fields() {
     for dir in directories() {
-        let mut cluster = blank(1);
+        let mut cluster = unformatted_cluster(1);
         unpack(&dir.join("data"), &cluster.data(0));
         std::os::unix::fs::symlink(dir.join("archive"), cluster.root.path().join("archive")).unwrap();
         assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
@@ -130,7 +132,7 @@ fn backups_and_archives_are_restored() {
     for dir in directories() {
         let encrypted = cfg!(feature = "backup-extras").then_some("backup.age --identity age-identity");
         for source in ["backup", "archive"].into_iter().chain(encrypted) {
-            let mut cluster = blank(1);
+            let mut cluster = unformatted_cluster(1);
             let mut restore = command(&cluster, &format!("restore {source}"));
             stdout(restore.arg("--data").arg(cluster.data(0)).current_dir(&dir));
             cluster.start_member(0);
@@ -143,32 +145,32 @@ fn backups_and_archives_are_restored() {
 /// The files in `unreleased/` have the formats that preceded the first release.
 #[test]
 fn files_of_another_format_are_rejected_and_not_taken_for_corruption() {
-    let cluster = blank(1);
+    let cluster = unformatted_cluster(1);
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/frozen/unreleased");
-    let refuses = |line: &str, path: &Path, why: &str| {
-        let words: Vec<_> = line.split(' ').chain(path.to_str()).collect();
-        let (code, text) = code_and_text(cluster.command(&words).current_dir(&cluster.root));
-        assert!(code != 0 && text.contains(why) && !text.contains("damaged"), "ios {line}: {text}");
+    let assert_rejected = |line: &str, path: &Path, reason: &str| {
+        let arguments: Vec<_> = line.split(' ').chain(path.to_str()).collect();
+        let (code, text) = code_and_text(cluster.command(&arguments).current_dir(&cluster.root));
+        assert!(code != 0 && text.contains(reason) && !text.contains("damaged"), "ios {line}: {text}");
     };
     for line in ["restore --data restored", "backup inspect"] {
         for source in ["backup", "archive"] {
-            refuses(line, &dir.join(source), "has format ios-backup-2");
+            assert_rejected(line, &dir.join(source), "has format ios-backup-2");
         }
     }
     let data = cluster.data(0);
-    let old = cluster.root.path().join("old");
-    unpack(&dir.join("data"), &old);
-    refuses("serve --init --data", &old, "`ios export` of that version");
+    let old_layout = cluster.root.path().join("old");
+    unpack(&dir.join("data"), &old_layout);
+    assert_rejected("serve --init --data", &old_layout, "`ios export` of that version");
     unpack(&dir.join("data"), &cluster.disk(0));
     let identity = fs::read(cluster.disk(0).join("identity")).unwrap();
     for line in ["serve --data", "serve --init --data", "fsck", "recover seal"] {
-        refuses(line, &data, "has format 8");
+        assert_rejected(line, &data, "has format 8");
     }
     assert!(fs::read(cluster.disk(0).join("identity")).unwrap() == identity);
 }
 
 #[test]
-fn a_client_or_peer_with_other_frames_learns_the_version_of_the_member() {
+fn client_or_peer_with_another_wire_version_receives_the_version_of_the_member() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut head = [0; wire::HEAD_LEN];
@@ -193,7 +195,7 @@ fn configuration_files_keep_their_meaning() {
     for dir in directories() {
         let file = dir.join("ios.toml");
         let mut show = Command::new(IOS);
-        clean(&mut show);
+        clean_environment(&mut show);
         let shown = stdout(show.args(["config", "show"]).arg(&file));
         let parse = |text: &str| serde_json::to_value(text.parse::<toml::Table>().unwrap()).unwrap();
         assert_eq!(difference(&parse(&fs::read_to_string(file).unwrap()), &parse(&shown), true), None);
@@ -214,14 +216,17 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
             panic!("{step}")
         };
         let (kind, request) = request.split_once(' ').unwrap();
-        let byte = |at| u8::from_str_radix(&request[at..at + 2], 16).unwrap();
+        let byte = |offset| u8::from_str_radix(&request[offset..offset + 2], 16).unwrap();
         let request: Vec<u8> = (0..request.len()).step_by(2).map(byte).collect();
         let mut reply = Vec::new();
-        let at = ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
+        let context =
+            ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
         store.set_time_of_day(UnixTime(1_800_000_000_000 + index), None);
-        store.advance(&at);
+        store.advance(&context);
         match kind {
-            "write" => store.check(Access::Write, &request).map(|()| store.apply(&at, &request, &mut reply)).unwrap(),
+            "write" => {
+                store.check(Access::Write, &request).map(|()| store.apply(&context, &request, &mut reply)).unwrap()
+            }
             "read" => store.check(Access::Read, &request).map(|()| store.query(&request, &mut reply)).unwrap(),
             "watch" => _ = store.events(&request, Revision(2).into(), usize::MAX, &mut reply),
             _ => panic!("{step}"),

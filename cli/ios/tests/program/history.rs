@@ -1,4 +1,4 @@
-//! Tests of the history, which tells who changed a key and when. They cover `ios history`, `ios diff`, commands that
+//! Tests of the history, which records who changed a key and when. They cover `ios history`, `ios diff`, commands that
 //! take a time in place of a revision, and access through HTTP and the Rust client.
 
 use crate::fixture::{Cluster, assert_success, backups::restored, code_and_text, eventually, http::send_request};
@@ -70,7 +70,7 @@ fn commands_take_revisions_times_and_ages() {
 }
 
 #[test]
-fn a_history_of_several_pages_is_read_whole() {
+fn history_of_several_pages_is_read_completely() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let store = Store::new(cluster.client_addresses(), Duration::from_secs(30)).unwrap();
@@ -79,7 +79,7 @@ fn a_history_of_several_pages_is_read_whole() {
         store.commit(&Transaction::new().then(put("k")).then(put("l"))).unwrap();
     }
     let changes = store.range("").history().unwrap();
-    assert_eq!(Vec::from_iter(changes.iter().map(|it| it.change.revision.0)), [4, 4, 3, 3, 2, 2]);
+    assert_eq!(Vec::from_iter(changes.iter().map(|entry| entry.change.revision.0)), [4, 4, 3, 3, 2, 2]);
     assert!(store.history("k", 2).unwrap().iter().eq([&changes[1], &changes[3]]));
     assert_eq!(store.revision_at(changes[0].time.unwrap()).unwrap(), Revision(4));
     let diff = cluster.ios(&["diff", "--from", "2"]);
@@ -104,8 +104,11 @@ fn http_pages_through_the_history_newest_first() {
         json!([true, "eA==", "YQ==", 3])
     );
     assert!(update["author"]["program"].as_str().unwrap().starts_with("ios "));
-    let rest = post("history", json!({"prefix": true, "cursor": page["cursor"]}));
-    assert_eq!(json!([page["more"], rest["more"], rest["changes"][0]["created"]]), json!([true, null, true]));
-    assert_eq!(post("history", json!({"key": "aw==", "before_revision": 3})), rest);
+    let second_page = post("history", json!({"prefix": true, "cursor": page["cursor"]}));
+    assert_eq!(
+        json!([page["more"], second_page["more"], second_page["changes"][0]["created"]]),
+        json!([true, null, true])
+    );
+    assert_eq!(post("history", json!({"key": "aw==", "before_revision": 3})), second_page);
     assert_eq!(post("revision", json!({"time_ms": deletion["time_ms"]}))["revision"], "4");
 }

@@ -26,7 +26,7 @@ pub fn start_one_member() -> (Cluster, SocketAddr) {
 }
 
 #[test]
-fn text_commands_give_the_same_answers_as_the_go_prototypes_client() {
+fn text_commands_give_the_same_responses_as_the_go_prototypes_client() {
     let (cluster, address) = start_one_member();
     let ok = |text: &str| (200, text.to_owned());
     assert_eq!(get(address, "/request/update/A/3"), ok("OK\n"));
@@ -37,15 +37,18 @@ fn text_commands_give_the_same_answers_as_the_go_prototypes_client() {
     assert_eq!(cluster.ios(&["get", "café"]), "a/b\n");
     let line = "update B 2; get B; delete A";
     let post = format!("POST /request HTTP/1.0\r\nContent-Length: {}\r\n\r\n{line}", line.len());
-    let printed = exchange(address, post.as_bytes());
-    assert_eq!(split(&printed), ok("OK; 2; OK\n"));
-    assert!(printed.contains("\r\nIos-Revision: "), "{printed}");
+    let response = exchange(address, post.as_bytes());
+    assert_eq!(split(&response), ok("OK; 2; OK\n"));
+    assert!(response.contains("\r\nIos-Revision: "), "{response}");
     assert_eq!(cluster.ios(&["count"]), "2\n");
     assert_eq!(get(address, "/request/nonsense").0, 400);
     let (code, text) = get(address, "/nowhere");
     assert!(code == 404 && text.contains("/metrics") && text.contains("/keys/NAME"), "{text}");
-    let printed = exchange(address, b"DELETE /metrics HTTP/1.0\r\n\r\n");
-    assert!(printed.starts_with("HTTP/1.0 405 ") && printed.contains("\r\nAllow: GET, HEAD, OPTIONS\r\n"), "{printed}");
+    let response = exchange(address, b"DELETE /metrics HTTP/1.0\r\n\r\n");
+    assert!(
+        response.starts_with("HTTP/1.0 405 ") && response.contains("\r\nAllow: GET, HEAD, OPTIONS\r\n"),
+        "{response}"
+    );
     let (code, version) = get(address, "/version");
     assert!(code == 200 && version.contains(&format!("\"ios\":\"{}\"", env!("CARGO_PKG_VERSION"))), "{version}");
 }
@@ -53,8 +56,8 @@ fn text_commands_give_the_same_answers_as_the_go_prototypes_client() {
 #[test]
 fn garbage_and_slow_senders_block_no_other_client() {
     let (_cluster, address) = start_one_member();
-    let mut slow = connect(address);
-    slow.write_all(b"GET /livez HTT").unwrap();
+    let mut slow_socket = connect(address);
+    slow_socket.write_all(b"GET /livez HTT").unwrap();
     for (bytes, code) in [
         (&b"\x00\xff\xfe garbage\r\n\r\n"[..], 400),
         (b"{\"ClientID\":\"a\"}\n\r\n\r\n", 400),
@@ -65,13 +68,13 @@ fn garbage_and_slow_senders_block_no_other_client() {
     ] {
         assert_eq!(split(&exchange(address, bytes)).0, code, "{}", String::from_utf8_lossy(bytes));
     }
-    let endless = [b"GET /".to_vec(), vec![b'a'; 200_000]].concat();
-    assert_eq!(split(&exchange(address, &endless)).0, 431);
+    let oversized_request = [b"GET /".to_vec(), vec![b'a'; 200_000]].concat();
+    assert_eq!(split(&exchange(address, &oversized_request)).0, 431);
     sleep(Duration::from_millis(50));
-    slow.write_all(b"P/1.0\r\n\r\n").unwrap();
-    let mut printed = String::new();
-    slow.read_to_string(&mut printed).unwrap();
-    assert_eq!(split(&printed), (200, "ok\n".to_owned()));
+    slow_socket.write_all(b"P/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    slow_socket.read_to_string(&mut response).unwrap();
+    assert_eq!(split(&response), (200, "ok\n".to_owned()));
 }
 
 #[test]
@@ -83,9 +86,12 @@ fn keep_alive_and_pipelining_work() {
         requests.push_str("GET /request/get/k HTTP/1.1\r\nHost: h\r\n\r\n");
     }
     requests.push_str("GET /livez HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n");
-    let printed = exchange(address, requests.as_bytes());
-    let bodies: Vec<&str> =
-        printed.split("HTTP/1.1 200 OK\r\n").skip(1).map(|one| one.split_once("\r\n\r\n").unwrap().1).collect();
+    let responses = exchange(address, requests.as_bytes());
+    let bodies: Vec<&str> = responses
+        .split("HTTP/1.1 200 OK\r\n")
+        .skip(1)
+        .map(|response| response.split_once("\r\n\r\n").unwrap().1)
+        .collect();
     let mut expected: Vec<String> = (0..20).flat_map(|value| ["OK\n".to_owned(), format!("{value}\n")]).collect();
     expected.push("ok\n".to_owned());
     assert_eq!(bodies, expected);
@@ -110,28 +116,32 @@ fn any_member_serves_any_request_and_clients_need_not_know_the_leader() {
 }
 
 #[test]
-fn keys_and_values_are_any_bytes() {
+fn keys_and_values_may_contain_any_bytes() {
     let (cluster, address) = start_one_member();
-    let largest: Vec<u8> = (0..3 << 19).map(|index: u32| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let largest_value: Vec<u8> =
+        (0..3 << 19).map(|index: u32| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let json = br#"{"name": "a b", "text": "one; two\nthree"}"#;
-    for (path, value) in
-        [("/keys/json", &json[..]), ("/keys/a/b%2F%20%ff%0a", &largest), ("/keys/empty", b""), ("/keys/end", b"a\r\n")]
-    {
+    for (path, value) in [
+        ("/keys/json", &json[..]),
+        ("/keys/a/b%2F%20%ff%0a", &largest_value),
+        ("/keys/empty", b""),
+        ("/keys/end", b"a\r\n"),
+    ] {
         let (code, head, _) = send_request(address, &format!("PUT {path}"), "", value);
         let revision = head.lines().find(|line| line.starts_with("Ios-Revision: ")).expect("a revision").to_owned();
         assert_eq!(code, 200, "{path}");
         assert_eq!(get(address, "/request/update/other/1").0, 200);
-        let (code, head, read) = send_request(address, &format!("GET {path}"), "", b"");
-        assert!(code == 200 && read == value, "{path}: {head}");
+        let (code, head, body) = send_request(address, &format!("GET {path}"), "", b"");
+        assert!(code == 200 && body == value, "{path}: {head}");
         assert!(head.contains(&revision), "expected the revision of the key's last write: {head}");
         assert!(head.contains("\r\nContent-Type: application/octet-stream\r\n"), "{head}");
-        let (code, head, read) = send_request(address, &format!("HEAD {path}"), "", b"");
-        assert!(code == 200 && read.is_empty(), "{path}");
+        let (code, head, body) = send_request(address, &format!("HEAD {path}"), "", b"");
+        assert!(code == 200 && body.is_empty(), "{path}");
         assert!(head.contains(&format!("\r\nContent-Length: {}\r\n", value.len())), "{head}");
         assert_eq!(status(address, &format!("DELETE {path}"), "", b""), 200);
         assert_eq!(status(address, &format!("GET {path}"), "", b""), 404);
     }
-    let (code, _, text) = send_request(address, "PUT /keys/a", "", &[&largest[..], b"x"].concat());
+    let (code, _, text) = send_request(address, "PUT /keys/a", "", &[&largest_value[..], b"x"].concat());
     assert_eq!((code, &text[..]), (413, &b"not done: 1572865 bytes are over the limit of 1572864\n"[..]));
     assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"1"), 200);
     assert_eq!(status(address, "PUT /keys/new", "If-None-Match: *\r\n", b"2"), 412);
@@ -158,9 +168,9 @@ fn cross_site_browser_requests_are_rejected() {
         &format!("Host: {address}\r\nContent-Type: text/plain\r\nOrigin: http://evil.example\r\n"),
     ] {
         let head = |line: &str| format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n");
-        let printed =
+        let response =
             exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", head("POST /request")).as_bytes());
-        assert_eq!(split(&printed).0, 403, "{headers}");
+        assert_eq!(split(&response).0, 403, "{headers}");
         let console_routes = ["GET /overview", "POST /v3/ios/history", "POST /v3/ios/undo"];
         for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"].into_iter().chain(console_routes) {
             assert_eq!(split(&exchange(address, format!("{}\r\n", head(line)).as_bytes())).0, 403, "{line} {headers}");
@@ -176,9 +186,9 @@ fn cross_site_browser_requests_are_rejected() {
 
 /// Checks that the next bytes from `socket` are `expected`.
 pub fn expect(socket: &mut TcpStream, expected: &str) {
-    let mut printed = vec![0; expected.len()];
-    socket.read_exact(&mut printed).unwrap();
-    assert_eq!(String::from_utf8_lossy(&printed), expected);
+    let mut received = vec![0; expected.len()];
+    socket.read_exact(&mut received).unwrap();
+    assert_eq!(String::from_utf8_lossy(&received), expected);
 }
 
 #[test]
@@ -235,8 +245,8 @@ fn timeout_reports_an_unknown_outcome_and_readiness_fails() {
     others.iter().for_each(|id| cluster.signal(*id, Signal::CONT));
     let mut value = String::new();
     eventually("a member answers again", || {
-        let answers = (0..3).map(|id| get(cluster.http_address(id), "/request/get/A"));
-        value = answers.filter(|(code, _)| *code == 200).map(|(_, text)| text).next().unwrap_or_default();
+        let responses = (0..3).map(|id| get(cluster.http_address(id), "/request/get/A"));
+        value = responses.filter(|(code, _)| *code == 200).map(|(_, text)| text).next().unwrap_or_default();
         !value.is_empty()
     });
     assert!(["1\n", "2\n"].contains(&value.as_str()), "{value}");

@@ -8,30 +8,30 @@ use crate::fixture::{
 use serde_json::Value;
 
 #[test]
-fn each_question_is_answered_by_one_command() {
+fn each_step_of_an_incident_investigation_takes_one_command() {
     let cluster = Cluster::start(3, "");
-    let incident = Incident::play(&cluster);
-    let ask = |line: &[&str]| -> Vec<Value> {
-        let answer = cluster.ios(&[line, &["--json"]].concat());
-        answer.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let incident = Incident::start(&cluster);
+    let run_json = |line: &[&str]| -> Vec<Value> {
+        let stdout = cluster.ios(&[line, &["--json"]].concat());
+        stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
 
     // On a busy machine, the commands that set up the incident may rank as the busiest client for some seconds.
     eventually("the collector is the busiest client", || {
-        let top = &ask(&["top"])[0];
+        let top = &run_json(&["top"])[0];
         top["clients"][0]["program"] == "collector" && top["prefixes"][0]["prefix"] == FLOODED
     });
 
-    assert_eq!(ask(&["du"])[0]["prefixes"][0]["prefix"], FLOODED);
+    assert_eq!(run_json(&["du"])[0]["prefixes"][0]["prefix"], FLOODED);
 
-    let lock = &ask(&["lock", "ls"])[0]["locks"][0];
+    let lock = &run_json(&["lock", "ls"])[0]["locks"][0];
     let holder = &lock["holders"][0];
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     assert!(lock["name"] == LOCK && lock["waiters"].as_array().unwrap().len() == 1, "{lock}");
     assert!(holder["host"] == host && holder["process"] == incident.holder && holder["program"] == "sleep", "{lock}");
     assert!((1..600_000_000_000).contains(&holder["age_ns"].as_u64().unwrap()), "{lock}");
 
-    let history = ask(&["history", REWRITTEN]);
+    let history = run_json(&["history", REWRITTEN]);
     let deletion = history.iter().find(|change| change["revision"] == incident.deletion).unwrap();
     let author = deletion["author"]["program"].as_str().unwrap();
     assert!(author.starts_with("ios") && deletion["time"].is_string(), "{deletion}");

@@ -1,7 +1,7 @@
 //! Tests `ios inspect` and `ios fsck` on the data directory of a stopped member, and the repair of a corrupt record by
 //! peers.
 
-use crate::fixture::{Cluster, IOS, clean, eventually};
+use crate::fixture::{Cluster, IOS, clean_environment, eventually};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -12,7 +12,7 @@ use std::{
 /// Runs the binary on a directory. Returns the exit code and all output.
 fn ios(arguments: &[&str], directory: &Path) -> (i32, String) {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     let output = command.args(arguments).arg(directory).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     (output.status.code().unwrap(), text)
@@ -54,23 +54,25 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 
     let (file, offset) = find(&cluster.disk(id).join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
-    // The second copy of the segment's header, and the first slot.
-    for spare in [4096, 8192] {
-        bytes[spare] ^= 1;
+    // Corrupt redundant data first: the second copy of the segment's header is at offset 4096, and the first slot
+    // at 8192.
+    for redundant_offset in [4096, 8192] {
+        bytes[redundant_offset] ^= 1;
         fs::write(&file, &bytes).unwrap();
         let (code, text) = ios(&["fsck"], &data);
         assert!(code == 8 && text.contains("a copy of a header is damaged"), "{code} {text}");
-        bytes[spare] ^= 1;
+        bytes[redundant_offset] ^= 1;
     }
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
     let (code, text) = ios(&["fsck"], &data);
     assert!(code == 8 && text.contains("log: 1 record is corrupt, indexes"), "{code} {text}");
     let (code, text) = ios(&["inspect", "-o", "json"], &data);
-    let shown: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert_eq!((code, &shown["member"], shown["problems"].as_array().unwrap().len()), (0, &id.into(), 1));
-    let corrupt: u64 = shown["files"].as_array().unwrap().iter().filter_map(|file| file["corrupt"].as_u64()).sum();
-    assert_eq!(corrupt, 1);
+    let report: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((code, &report["member"], report["problems"].as_array().unwrap().len()), (0, &id.into(), 1));
+    let corrupt_records: u64 =
+        report["files"].as_array().unwrap().iter().filter_map(|file| file["corrupt"].as_u64()).sum();
+    assert_eq!(corrupt_records, 1);
 
     cluster.start_member(id);
     eventually("a peer repairs the record", || {
@@ -89,7 +91,8 @@ fn corrupted_files_beside_the_journal_are_reported_until_a_start_rewrites_them()
         fs::write(cluster.disk(0).join(name), "nonsense").unwrap();
         let (code, text) = ios(&["fsck"], &cluster.data(0));
         assert!(code == 8 && text.contains(&format!("{name}: damaged")), "{code} {text}");
-        // With other settings, only a copy can supply the genesis.
+        // The member starts with a different setting, so it cannot rebuild the genesis file from its configuration and
+        // has to use a stored copy.
         cluster.start_member_with_setup(0, "export IOS_CLUSTER_WINDOW=3");
         assert_eq!(cluster.ios(&["get", "A"]), "first\n");
         stop(&mut cluster, 0);
@@ -108,7 +111,7 @@ fn a_directory_without_data_is_rejected() {
     let (code, text) = ios(&["init", "--data"], &data);
     assert_eq!(code, 0, "{text}");
     assert_eq!(ios(&["fsck"], &data).0, 0);
-    // Damages five of the six copies of the identity, so that no two intact copies remain. Damage to a single copy
+    // Corrupts five of the six copies of the identity, so that no two intact copies remain. Corruption of a single copy
     // would look like an interrupted update.
     let identity = iosdb_server::Directory::disk_path(&data).join("identity");
     let mut bytes = fs::read(&identity).unwrap();
@@ -122,7 +125,7 @@ fn a_directory_without_data_is_rejected() {
 fn shell_completions_are_generated() {
     for shell in ["bash", "zsh", "fish"] {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         let output = command.args(["completion", shell]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.success() && text.contains("inspect") && text.contains("endpoints"), "{shell}: {text}");

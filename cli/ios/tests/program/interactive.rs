@@ -1,6 +1,6 @@
 //! The interactive client in a pipe and on a terminal, and single commands with their exit codes.
 
-use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean, eventually, setsid};
+use crate::fixture::{Cluster, IOS, TIMEOUT, assert_success, clean_environment, eventually, setsid};
 use rustix::{
     process::{Pid, Signal, kill_process},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
@@ -16,7 +16,7 @@ use std::{
     time::Instant,
 };
 
-/// Input lines and their expected answers.
+/// Input lines and their expected responses.
 const TRANSCRIPT: [(&str, &str); 12] = [
     ("update A 1", "OK"),
     ("get A", "1"),
@@ -60,10 +60,10 @@ fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
 fn with_piped_input_only_the_responses_are_printed() {
     let cluster = one_member_cluster();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
-    let answers: String = TRANSCRIPT.iter().map(|(_, answer)| format!("{answer}\n")).collect();
-    assert_eq!(pipe(&mut cluster.command(&[]), &lines), (answers, Some(2)));
-    let (answers, code) = pipe(&mut cluster.command(&["repl"]), "count\nget B");
-    assert_eq!((answers.as_str(), code), ("2\n2\n", Some(0)), "the last line needs no newline");
+    let expected_output: String = TRANSCRIPT.iter().map(|(_, response)| format!("{response}\n")).collect();
+    assert_eq!(pipe(&mut cluster.command(&[]), &lines), (expected_output, Some(2)));
+    let (stdout, code) = pipe(&mut cluster.command(&["repl"]), "count\nget B");
+    assert_eq!((stdout.as_str(), code), ("2\n2\n", Some(0)), "the last line needs no newline");
 }
 
 #[test]
@@ -77,16 +77,16 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (text(output.stdout), text(output.stderr), output.status.code().unwrap())
     };
-    let (reported, stderr, code) = run(b"nonsense\n");
-    assert!(reported.starts_with("Invalid command: \"nonsense\" is not a command; `help` lists"), "{reported}");
+    let (stdout, stderr, code) = run(b"nonsense\n");
+    assert!(stdout.starts_with("Invalid command: \"nonsense\" is not a command; `help` lists"), "{stdout}");
     assert_eq!((stderr.as_str(), code), ("ios: line 1 failed\n", 2));
     // Lines after an invalid one still run. Empty lines are ignored, and lines may end with CR LF.
-    let (reported, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
-    let answers: Vec<&str> = reported.lines().collect();
-    assert!(matches!(answers[..], [_, "OK", _, "1"]), "{reported}");
+    let (stdout, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
+    let responses: Vec<&str> = stdout.lines().collect();
+    assert!(matches!(responses[..], [_, "OK", _, "1"]), "{stdout}");
     assert_eq!((stderr.as_str(), code), ("ios: 2 lines failed, starting with line 1\n", 2));
-    let (reported, _, code) = run(b"lock job -- echo 1; get A\nlock job -- echo 2\nleader job\n");
-    assert_eq!((reported.as_str(), code), ("Invalid command: this command needs a line of its own\n2\n", 2));
+    let (stdout, _, code) = run(b"lock job -- echo 1; get A\nlock job -- echo 2\nleader job\n");
+    assert_eq!((stdout.as_str(), code), ("Invalid command: this command needs a line of its own\n2\n", 2));
     assert_eq!(
         run(b"get A\nget B\n"),
         ("1\nkey not found\n".to_owned(), String::new(), 0),
@@ -99,16 +99,16 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_responses() {
     let cluster = one_member_cluster();
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
     assert_eq!(screen(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));
-    for (line, answer) in TRANSCRIPT {
+    for (line, response) in TRANSCRIPT {
         terminal.type_in(&format!("{line}\r"));
-        terminal.expect(&format!("{line}\n{answer}\nEnter command: "));
+        terminal.expect(&format!("{line}\n{response}\nEnter command: "));
     }
     // Tab completes a command, and the up arrow recalls the previous line.
     terminal.type_in("cou\t\r");
     terminal.expect("count\n2\nEnter command: ");
     terminal.type_in("\u{1b}[A\r");
     terminal.expect("count\n2\nEnter command: ");
-    // Ctrl-C ends a long-running command, and the prompt returns.
+    // Ctrl-C interrupts a long-running command, and the prompt returns.
     terminal.type_in("watch A --from 1\r");
     terminal.expect("2 put A, 1\n");
     terminal.type_in("\u{3}");
@@ -127,31 +127,31 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_responses() {
 fn undo_asks_for_confirmation_and_keeps_writes_made_during_the_prompt() {
     let cluster = one_member_cluster();
     cluster.ios(&["txn", "put a 1; put b 1"]);
-    for (answer, key, result) in [("\n", "c", "not done"), ("y\n", "b", "1 deleted, 1 left alone")] {
+    for (input, key, result) in [("\n", "c", "not done"), ("y\n", "b", "1 deleted, 1 left alone")] {
         let mut terminal = Terminal::start(&cluster.command(&["undo", "2", "--timeout", "15s"]), cluster.root.path());
         terminal.expect("2 to delete, 0 to leave alone\nWrite this? [y/N]");
         cluster.ios(&["put", key, "2"]);
-        terminal.type_in(answer);
+        terminal.type_in(input);
         terminal.expect(result);
     }
     assert_eq!(cluster.ios(&["ls"]), "b, 2\nc, 2\n");
 }
 
 #[test]
-fn undo_in_the_interactive_client_has_its_login_and_asks_on_its_terminal() {
+fn undo_in_the_interactive_client_reuses_the_login_and_prompts_on_the_terminal() {
     let cluster = one_member_cluster();
     assert_eq!(pipe(&mut cluster.command(&["user", "add", "root"]), "secret\n").1, Some(0));
     cluster.ios(&["auth", "enable"]);
     let mut terminal = Terminal::start(&cluster.command(&["--user", "root", "--timeout", "15s"]), cluster.root.path());
     terminal.expect("Password: ");
-    for (typed, shown) in [
+    for (keystrokes, expected_text) in [
         ("secret\r", "Enter command: "),
         ("put k [1, 2]\r", "OK\nEnter command: "),
         ("undo\r", "k: \"[1, 2]\" -> absent\n0 to restore, 1 to delete, 0 to leave alone\nWrite this? [y/N]"),
         ("y\r", "1 deleted, 0 left alone; now at revision 3\nEnter command: "),
     ] {
-        terminal.type_in(typed);
-        terminal.expect(shown);
+        terminal.type_in(keystrokes);
+        terminal.expect(expected_text);
     }
 }
 
@@ -159,7 +159,7 @@ fn undo_in_the_interactive_client_has_its_login_and_asks_on_its_terminal() {
 fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
     let cluster = one_member_cluster();
     let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);
-    for (line, part) in [
+    for (line, expected_text) in [
         ("status", "leader"),
         ("ios member list", "LAST HEARD"),
         ("--timeout 20s cluster show", "quorum=majority"),
@@ -177,12 +177,12 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
         ("ls --help", "--keys-only"),
         ("help", "doctor"),
     ] {
-        let (answer, code) = run(line);
-        assert!(answer.contains(part) && code == Some(0), "{line}: {code:?}, {answer}");
+        let (output, code) = run(line);
+        assert!(output.contains(expected_text) && code == Some(0), "{line}: {code:?}, {output}");
     }
-    // On a busy machine, `doctor` might report findings, and then exits with code 8.
-    assert!(matches!(run("doctor"), (answer, Some(0 | 8)) if !answer.is_empty()));
-    for (line, part) in [
+    // On a busy machine, `doctor` might report problems, and then exits with code 8.
+    assert!(matches!(run("doctor"), (output, Some(0 | 8)) if !output.is_empty()));
+    for (line, expected_text) in [
         ("staus", "did you mean status?"),
         ("help nonsense", "\"nonsense\" is not a command"),
         ("mget a b", "ios txn"),
@@ -193,20 +193,20 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
         ("put a --file -", "name a file"),
         ("repl", "already"),
     ] {
-        let (answer, code) = run(line);
-        assert!(answer.starts_with("Invalid command: ") && answer.contains(part), "{line}: {answer}");
-        assert_eq!((answer.lines().count(), code), (1, Some(2)), "{line}: {answer}");
+        let (output, code) = run(line);
+        assert!(output.starts_with("Invalid command: ") && output.contains(expected_text), "{line}: {output}");
+        assert_eq!((output.lines().count(), code), (1, Some(2)), "{line}: {output}");
     }
 }
 
 #[test]
 fn the_tab_key_completes_keys_directory_by_directory() {
     let cluster = one_member_cluster();
-    let many: String = (0..300).map(|number| format!("put conf/many/a{number:03} x; ")).collect();
-    cluster.ios(&["txn", &format!("{many}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);
+    let puts: String = (0..300).map(|number| format!("put conf/many/a{number:03} x; ")).collect();
+    cluster.ios(&["txn", &format!("{puts}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
     terminal.expect("Enter command: ");
-    for (keystrokes, shown) in [
+    for (keystrokes, expected_text) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
         // Completion fetches only the first keys below `conf/many/`, and their names all start with `a`. Completion
@@ -216,7 +216,7 @@ fn the_tab_key_completes_keys_directory_by_directory() {
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
     ] {
         terminal.type_in(keystrokes);
-        terminal.expect(&format!("{shown}Enter command: "));
+        terminal.expect(&format!("{expected_text}Enter command: "));
     }
     terminal.type_in("get conf/\t\t");
     terminal.expect("conf/zone");
@@ -233,9 +233,9 @@ fn command_under_a_lock_gets_an_error_when_it_reads_the_terminal() {
 }
 
 #[test]
-fn ctrl_c_ends_the_interactive_client_after_a_leader_command_has_ended() {
+fn ctrl_c_terminates_the_interactive_client_after_a_leader_command_has_finished() {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     command.args(["repl", "--endpoints", "127.0.0.1:1", "--timeout", "10ms"]);
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     client.stdin.as_mut().unwrap().write_all(b"leader job\nhelp\n").unwrap();
@@ -254,11 +254,11 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     let lease = cluster.ios(&["lease", "grant", "1h"]);
     let ios = |line: &str| {
         let mut command = cluster.command(&[]);
-        command.args(line.split(' ').map(|word| match word {
+        command.args(line.split(' ').map(|argument| match argument {
             "KEY" => OsStr::from_bytes(key),
             "VALUE" => OsStr::from_bytes(value),
             "LEASE" => OsStr::new(lease.trim()),
-            word => OsStr::new(word),
+            argument => OsStr::new(argument),
         }));
         command
     };
@@ -268,7 +268,7 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     // From here on, `key` and `value` are the escaped forms. The escaped `value` stops before the newline.
     let key = r"k\x1b]0;x\x07\xff";
     let value = r"v\x1b[2J\u009b\r";
-    for (line, shown) in [
+    for (line, expected_text) in [
         ("ls", format!("{key}, {value}\\nforged\n")),
         ("ls --keys-only", format!("{key}\n")),
         ("ls -o table", format!("{key}  {value}\\nforged ")),
@@ -283,7 +283,7 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
         ("put k --file VALUE", format!("cannot read {value}")),
         ("exists k VALUE", "unexpected argument 'v".to_owned()),
     ] {
-        let printed = Terminal::start(&ios(line), cluster.root.path()).expect(&shown);
+        let printed = Terminal::start(&ios(line), cluster.root.path()).expect(&expected_text);
         let printed = String::from_utf8(printed).unwrap().replace("\r\n", "");
         assert!(!printed.contains(char::is_control), "{line}: {printed:?}");
     }
@@ -342,13 +342,13 @@ impl Terminal {
 
     /// Waits until the screen shows this text, then returns and clears the recorded output.
     fn expect(&mut self, text: &str) -> Vec<u8> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             let screen = screen(&self.recorded_output);
             if screen.contains(text) {
                 return std::mem::take(&mut self.recorded_output);
             }
-            let time_left = TIMEOUT.saturating_sub(begun.elapsed());
+            let time_left = TIMEOUT.saturating_sub(started_at.elapsed());
             match self.output_receiver.recv_timeout(time_left) {
                 Ok(bytes) => self.recorded_output.extend(bytes),
                 Err(_) => panic!("expected {text:?} on the screen: {screen:?}"),
@@ -424,9 +424,9 @@ fn single_commands_report_their_outcome() {
     check(&["put", "b c", "with spaces"], "OK\n", 0);
     check(&["ls"], "a, 2\nb c, with spaces\n", 0);
     check(&["ls", "b"], "b c, with spaces\n", 0);
-    let counted = "{\"count\":2,\"operation\":\"count\",\"revision\":4}\n";
-    check(&["count", "-o", "json"], counted, 0);
-    check(&["count", "-o", "simple", "--json"], counted, 0);
+    let count_json = "{\"count\":2,\"operation\":\"count\",\"revision\":4}\n";
+    check(&["count", "-o", "json"], count_json, 0);
+    check(&["count", "-o", "simple", "--json"], count_json, 0);
     check(&["count", "--json", "-o", "simple"], "2\n", 0);
     check(&["delete", "a"], "OK\n", 0);
     check(&["delete", "a"], "OK\n", 0);
@@ -438,37 +438,38 @@ fn single_commands_report_their_outcome() {
     assert_eq!(code, 0, "{table}");
     assert!(table.lines().nth(1).is_some_and(|line| line.starts_with("n0") && line.contains("leader")), "{table}");
     let mut typo = cluster.command(&["staus"]);
-    let reported = String::from_utf8(typo.output().unwrap().stderr).unwrap();
-    assert!(reported.contains("'status'"), "{reported}");
+    let stderr = String::from_utf8(typo.output().unwrap().stderr).unwrap();
+    assert!(stderr.contains("'status'"), "{stderr}");
 }
 
 #[test]
-fn a_command_transfers_the_leadership() {
+fn transfer_command_moves_the_leadership() {
     let cluster = Cluster::start(3, "");
-    let old = cluster.leader();
-    let new = (old + 1) % 3;
+    let old_leader = cluster.leader();
+    let new_leader = (old_leader + 1) % 3;
     let transfer = |arguments: &[&str]| {
         let output = cluster.command(&[&["transfer"], arguments].concat()).output().unwrap();
         (String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap(), output.status.code())
     };
-    let reported = transfer(&["--to", &old.to_string()]);
+    let result = transfer(&["--to", &old_leader.to_string()]);
     assert!(
-        reported.0.contains(&format!("leadership was not transferred: n{old} leads already")) && reported.1 == Some(4),
-        "{reported:?}"
+        result.0.contains(&format!("leadership was not transferred: n{old_leader} leads already"))
+            && result.1 == Some(4),
+        "{result:?}"
     );
     let logs_caller =
         |line: &str| ["administration requested", "127.0.0.1:", "(ios)"].iter().all(|part| line.contains(part));
-    eventually("the log identifies the caller", || cluster.log(old).lines().any(logs_caller));
-    let reported = transfer(&["--to", "9"]);
-    assert!(reported.0.contains("n9 is not a member") && reported.1 == Some(4), "{reported:?}");
+    eventually("the log identifies the caller", || cluster.log(old_leader).lines().any(logs_caller));
+    let result = transfer(&["--to", "9"]);
+    assert!(result.0.contains("n9 is not a member") && result.1 == Some(4), "{result:?}");
     cluster.ios(&["put", "k", "v"]);
-    assert_eq!(transfer(&["--to", &new.to_string()]), (format!("n{new} leads\n"), Some(0)));
-    assert_eq!(cluster.leader(), new);
+    assert_eq!(transfer(&["--to", &new_leader.to_string()]), (format!("n{new_leader} leads\n"), Some(0)));
+    assert_eq!(cluster.leader(), new_leader);
     // The endpoint of a single follower is enough, because the follower refers the client to the leader.
-    let follower = cluster.client_address(old).to_string();
-    let reported = transfer(&["--endpoints", &follower, "-o", "json"]);
-    assert!(reported.0.starts_with("{\"leader\":") && reported.1 == Some(0), "{reported:?}");
-    assert_ne!(cluster.leader(), new);
+    let follower = cluster.client_address(old_leader).to_string();
+    let result = transfer(&["--endpoints", &follower, "-o", "json"]);
+    assert!(result.0.starts_with("{\"leader\":") && result.1 == Some(0), "{result:?}");
+    assert_ne!(cluster.leader(), new_leader);
     assert_eq!(cluster.command(&["get", "k"]).output().unwrap().stdout, b"v\n");
 }
 
@@ -487,27 +488,28 @@ fn transfer_waits_for_an_election_until_the_timeout() {
     let transfer = transfer.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     eventually("the survivor refuses the transfer", || requests(&cluster) > before);
     [follower, leader].into_iter().for_each(|id| cluster.start_member(id));
-    // The request reaches the new leader. In its first moments, that leader refuses transfers: exit code 4.
+    // The request reaches the new leader. Right after its election, a leader rejects transfers, which gives exit
+    // code 4.
     let output = transfer.wait_with_output().unwrap();
     assert!(matches!(output.status.code(), Some(0 | 4)), "{output:?}");
 }
 
 #[test]
-fn the_read_mode_decides_which_member_answers() {
+fn read_mode_decides_which_member_responds() {
     for (settings, expected_stdout) in [("[node]\nparticipant_read = true\n", "v\n"), ("", "")] {
         let cluster = Cluster::start(3, settings);
         cluster.leader();
         cluster.ios(&["put", "k", "v"]);
         let get = |read: &str| cluster.command(&["get", "k", "--read", read]).output().unwrap();
         assert_eq!(get("leader").stdout, b"v\n");
-        let answer = get("participant");
-        let reported = String::from_utf8(answer.stderr).unwrap();
-        assert_eq!(String::from_utf8(answer.stdout).unwrap(), expected_stdout, "{reported}");
+        let output = get("participant");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), expected_stdout, "{stderr}");
         assert_eq!(
-            reported.contains("this member does not answer participant reads; participant_read = true"),
+            stderr.contains("this member does not answer participant reads; participant_read = true"),
             expected_stdout.is_empty()
         );
-        assert_eq!(answer.status.code(), Some(if expected_stdout.is_empty() { 4 } else { 0 }));
+        assert_eq!(output.status.code(), Some(if expected_stdout.is_empty() { 4 } else { 0 }));
         // Followers learn of the commit with the next heartbeat. Until then a stale read might not find the key.
         eventually("a stale read sees the write", || get("stale").stdout == b"v\n");
         assert_eq!(cluster.command(&["put", "k", "w", "--read", "stale"]).output().unwrap().status.code(), Some(2));
@@ -525,25 +527,26 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
         let output = cluster.command(&["put", "a", "1", "--timeout", "3s"]).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, reported) = put(&cluster);
+    let (code, stderr) = put(&cluster);
     // If the surviving member was still the leader when it got the request, the outcome is unknown (code 5).
-    assert!([5, 6].contains(&code), "{reported}");
+    assert!([5, 6].contains(&code), "{stderr}");
     let output = cluster.command(&["status"]).output().unwrap();
     assert_eq!(output.status.code(), Some(8), "{}", String::from_utf8_lossy(&output.stdout));
     cluster.kill(2);
-    let (code, reported) = put(&cluster);
-    assert_eq!(code, 6, "{reported}");
-    assert!(reported.contains("not done: no member answered in time"), "{reported}");
+    let (code, stderr) = put(&cluster);
+    assert_eq!(code, 6, "{stderr}");
+    assert!(stderr.contains("not done: no member answered in time"), "{stderr}");
     assert_eq!(cluster.command(&["status"]).output().unwrap().status.code(), Some(6));
 }
 
 #[test]
 fn bench_compares_a_put_with_a_synced_write() {
     let root = tempfile::tempdir().unwrap();
-    let bench = |what: &[&str]| {
+    let bench = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
-        let output = command.arg("bench").args(what).args(["-o", "json", "--data"]).arg(root.path()).output().unwrap();
+        clean_environment(&mut command);
+        let output =
+            command.arg("bench").args(arguments).args(["-o", "json", "--data"]).arg(root.path()).output().unwrap();
         assert_success(&output);
         let rows: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         let rows = rows.as_array().unwrap().clone();

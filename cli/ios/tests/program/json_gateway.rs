@@ -15,8 +15,8 @@ use std::{
 };
 
 fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    let (status, _, answer) = send_request(address, &format!("POST {path}"), "", body.as_bytes());
-    (status, String::from_utf8(answer).unwrap())
+    let (status, _, response) = send_request(address, &format!("POST {path}"), "", body.as_bytes());
+    (status, String::from_utf8(response).unwrap())
 }
 
 #[test]
@@ -24,25 +24,25 @@ fn keys_written_through_the_json_gateway_are_visible_to_ios() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let follower = cluster.etcd_address((leader + 1) % 3);
-    let (status, written) = post(follower, "/v3/kv/put", r#"{"key": "YQ==", "value": "MQ=="}"#);
-    assert!(status == 200 && written.contains(r#""revision":"2""#), "{status} {written}");
+    let (status, put_response) = post(follower, "/v3/kv/put", r#"{"key": "YQ==", "value": "MQ=="}"#);
+    assert!(status == 200 && put_response.contains(r#""revision":"2""#), "{status} {put_response}");
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
     // A value of the maximum size is accepted, although base64 makes it a third longer.
-    let largest = "AAAA".repeat((3 << 19) / 3);
-    let (status, _) = post(follower, "/v3/kv/put", &format!(r#"{{"key": "Yg==", "value": "{largest}"}}"#));
+    let largest_value = "AAAA".repeat((3 << 19) / 3);
+    let (status, _) = post(follower, "/v3/kv/put", &format!(r#"{{"key": "Yg==", "value": "{largest_value}"}}"#));
     assert_eq!(status, 200);
-    let (status, read) = post(follower, "/v3/kv/range", r#"{"key": "Yg=="}"#);
-    assert!(status == 200 && read.contains(&largest));
+    let (status, range_response) = post(follower, "/v3/kv/range", r#"{"key": "Yg=="}"#);
+    assert!(status == 200 && range_response.contains(&largest_value));
 }
 
 #[test]
-fn the_first_user_causes_no_election() {
-    let by_ios = |cluster: &Cluster| _ = cluster.ios(&["user", "add", "ada", "--no-password"]);
-    let by_etcd = |cluster: &Cluster| {
+fn adding_the_first_user_causes_no_election() {
+    let add_with_ios = |cluster: &Cluster| _ = cluster.ios(&["user", "add", "ada", "--no-password"]);
+    let add_with_etcd_api = |cluster: &Cluster| {
         let user = r#"{"name": "ada", "options": {"no_password": true}}"#;
         assert_eq!(post(cluster.etcd_address(0), "/v3/auth/user/add", user).0, 200);
     };
-    for add_user in [by_ios, by_etcd] {
+    for add_user in [add_with_ios, add_with_etcd_api] {
         // The long timeout keeps a busy machine from causing an election.
         let cluster = Cluster::start(1, "[timing]\nelection_timeout = \"4s\"\n");
         cluster.leader();
@@ -54,7 +54,7 @@ fn the_first_user_causes_no_election() {
 }
 
 #[test]
-fn a_watch_in_json_gets_events_as_they_come() {
+fn json_watch_streams_events_as_they_happen() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watch = TcpStream::connect(cluster.etcd_address(0)).unwrap();
@@ -75,7 +75,7 @@ fn a_watch_in_json_gets_events_as_they_come() {
     wait_for(r#""value":"MQ=="}}]}}"#);
 }
 
-/// `kubeadm` 1.34 reads `/version`, and refuses an etcd older than 3.5.24.
+/// `kubeadm` 1.34 reads `/version`, and rejects an etcd older than 3.5.24.
 #[test]
 fn the_version_of_etcd_is_current_and_can_be_set() {
     for (settings, version, cluster_version) in

@@ -24,7 +24,7 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let mut stdin = child.stdin.take().unwrap();
     std::thread::scope(|scope| {
         // The input is written from a thread, because the command may exit without reading the input, or block until
-        // its answers are read.
+        // its output is read.
         scope.spawn(move || _ = stdin.write_all(input));
         child.wait_with_output().unwrap()
     })
@@ -97,8 +97,8 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     let cluster = one_member_cluster();
     fill(&cluster);
     let expected: String = (0..KEYS).map(|key| format!("k{key:05}, {key}\n")).collect();
-    let (listed, stderr, code) = ios(&cluster, &["ls"]);
-    assert!(listed == expected && stderr.is_empty() && code == 0, "{} bytes, {stderr}", listed.len());
+    let (listing, stderr, code) = ios(&cluster, &["ls"]);
+    assert!(listing == expected && stderr.is_empty() && code == 0, "{} bytes, {stderr}", listing.len());
     let piped = run(&cluster, &[], b"print\n").stdout;
     assert!(piped == (expected + "\n").into_bytes(), "{} bytes", piped.len());
     let json: serde_json::Value = serde_json::from_str(&cluster.ios(&["ls", "--json"])).unwrap();
@@ -112,10 +112,10 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     assert_eq!(output.status.code(), Some(1));
     let mut http = connect(cluster.http_address(0));
     http.write_all(b"GET /request/print HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    http.read_to_string(&mut answer).unwrap();
-    let is_complete = answer.lines().filter(|line| line.starts_with('k')).count() == KEYS;
-    assert!(is_complete || !answer.split(' ').nth(1).unwrap().starts_with('2'), "{:.200}", answer);
+    let mut response = String::new();
+    http.read_to_string(&mut response).unwrap();
+    let is_complete = response.lines().filter(|line| line.starts_with('k')).count() == KEYS;
+    assert!(is_complete || !response.split(' ').nth(1).unwrap().starts_with('2'), "{:.200}", response);
 }
 
 #[test]
@@ -129,9 +129,9 @@ fn lists_counts_and_deletions_are_limited_to_a_prefix() {
         &["ls", "--prefix", "k0000", "--keys-only", "--limit", "10"],
         &(0..10).map(|k| format!("k0000{k}\n")).collect::<String>(),
     );
-    let (listed, stderr, code) = ios(&cluster, &["ls", "--limit", "2"]);
+    let (listing, stderr, code) = ios(&cluster, &["ls", "--limit", "2"]);
     assert_eq!(
-        (&*listed, &*stderr, code),
+        (&*listing, &*stderr, code),
         ("k00000, 0\nk00001, 1\n", "more keys follow; raise --limit to see them\n", 0)
     );
     check(&["count", "--prefix", "k"], "100000\n");
@@ -154,7 +154,7 @@ fn paginated_list_is_consistent() {
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
     // The key `a` is on the first page of the list, and `z` on the last. One request increments both, so they always
-    // have equal values. The thread ends when the `writer` process exits.
+    // have equal values. The thread returns when the `writer` process exits.
     let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen_values = Vec::new();
     while seen_values.len() < 3 {
@@ -171,7 +171,7 @@ fn paginated_list_is_consistent() {
 }
 
 #[test]
-fn a_key_is_created_once() {
+fn cas_absent_creates_a_key_only_once() {
     let cluster = one_member_cluster();
     let create = |value| ios(&cluster, &["cas", "--absent", "lock", value]);
     assert_eq!(create("me"), ("true\n".to_owned(), String::new(), 0));
@@ -217,7 +217,7 @@ fn the_examples_in_the_help_run() {
         .args(["-c", &script.replace("| gzip", "| cat").replace("zcat ", "cat ")])
         .current_dir(root)
         .stdin(Stdio::null());
-    crate::fixture::clean(&mut shell);
+    crate::fixture::clean_environment(&mut shell);
     shell.env("PATH", format!("{path}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());
     let output = shell.env("IOS_TIMEOUT", format!("{}s", TIMEOUT.as_secs())).output().unwrap();
     assert_success(&output);
@@ -229,7 +229,8 @@ fn the_examples_in_the_help_run() {
 fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() {
     let cluster = one_member_cluster();
     cluster.ios(&["txn", "set a/1 x; set a/2 y; set b z; set c w"]);
-    let run = |line: &str| ios(&cluster, &line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
+    let run =
+        |line: &str| ios(&cluster, &line.split(' ').map(|argument| argument.trim_matches('\'')).collect::<Vec<_>>());
     for line in ["del --prefix", "del '' --prefix", "del --prefix=", "del --prefix=true", "del a --prefix=b"] {
         let (_, stderr, code) = run(line);
         assert!(code == 2 && stderr.contains("prefix"), "{line}: {stderr}");
@@ -278,9 +279,12 @@ fn the_commands_leader_export_and_recover_print_json() {
     assert!(cluster.ios(&["leader", "e", "-o", "table"]).starts_with("VALUE  KEY  TOKEN\nme "));
     assert!(json(&cluster.ios(&["export", "-o", "json"])).is_object());
     cluster.kill(0);
-    let [data, to] = [cluster.data(0), cluster.root.path().join("new")].map(|path| path.display().to_string());
+    let [data, backup_path] = [cluster.data(0), cluster.root.path().join("new")].map(|path| path.display().to_string());
     assert_eq!(json(&cluster.ios(&["recover", "seal", &data, "--json"]))["sealed"], true);
-    let shown = json(&cluster.ios(&["recover", "show", &data, "--json"]));
-    assert!(shown["complete"] == true && shown["disks"][0]["id"] == 0, "{shown}");
-    assert_eq!(json(&cluster.ios(&["recover", "build", &data, "--to", &to, "--json"]))["file"]["path"], to);
+    let report = json(&cluster.ios(&["recover", "show", &data, "--json"]));
+    assert!(report["complete"] == true && report["disks"][0]["id"] == 0, "{report}");
+    assert_eq!(
+        json(&cluster.ios(&["recover", "build", &data, "--to", &backup_path, "--json"]))["file"]["path"],
+        backup_path
+    );
 }

@@ -41,7 +41,7 @@ segment_records = 4096
 
 #[test]
 fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut cluster = Cluster::start(3, SETTINGS);
     cluster.leader();
     let clients = Clients::start(&cluster.client_addresses(), None);
@@ -68,35 +68,36 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
     (0..3).for_each(|id| cluster.signal(id, Signal::KILL));
     (0..3).for_each(|id| _ = cluster.wait(id));
     (0..3).for_each(|id| cluster.start_member(id));
-    let (final_history, found) = list_all_keys(&cluster.client_addresses());
+    let (final_history, final_keys) = list_all_keys(&cluster.client_addresses());
     histories.push(final_history);
 
-    let lost: Vec<&String> = acknowledged_keys.iter().filter(|key| !found.contains(key)).collect();
-    assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
+    let lost_keys: Vec<&String> = acknowledged_keys.iter().filter(|key| !final_keys.contains(key)).collect();
+    assert!(lost_keys.is_empty(), "acknowledged writes were lost: {lost_keys:?}");
     let done = assert_linearizable(&History::merge(histories, &LeftOut::default()));
     let durable = acknowledged_keys.len();
     assert!(done > 500 && durable > 50, "too few operations: {done} done, {durable} durable keys");
-    println!("{durable} durable keys, in {:?}", begun.elapsed());
+    println!("{durable} durable keys, in {:?}", started_at.elapsed());
 }
 
-/// Returns how many operations are done.
+/// Panics unless the history is linearizable. Returns the number of operations that succeeded.
 pub fn assert_linearizable(history: &History) -> usize {
     let done =
         history.operations().iter().filter(|operation| matches!(operation.outcome, history::Outcome::Done { .. }));
-    let all = history.operations().len();
+    let total = history.operations().len();
     let done = done.count();
     match check(history) {
-        Verdict::Ok { layer, .. } => println!("{all} operations, {done} done: linearizable by {layer}"),
+        Verdict::Ok { layer, .. } => println!("{total} operations, {done} done: linearizable by {layer}"),
         Verdict::Illegal(illegal) => panic!("{}", illegal.describe(history)),
-        Verdict::Unknown { why } => {
+        Verdict::Unknown { reason } => {
             let file = format!("{}/history-{}.jsonl", env!("CARGO_TARGET_TMPDIR"), std::process::id());
             std::fs::write(&file, history.to_string()).unwrap();
-            panic!("undecided: {why}; see `sim check {file}`")
+            panic!("undecided: {reason}; see `sim check {file}`")
         }
     }
     done
 }
 
+/// [`CLIENTS`] threads that send random requests and record their histories.
 pub struct Clients {
     threads: Vec<JoinHandle<(History, Vec<String>)>>,
     stop: Arc<AtomicBool>,
@@ -129,6 +130,8 @@ impl Clients {
         });
     }
 
+    /// Stops the clients. Returns their histories, and the keys that must survive because their writes were
+    /// acknowledged.
     pub fn stop(self) -> (Vec<History>, Vec<String>) {
         self.stop.store(true, Ordering::Release);
         let mut acknowledged_keys = Vec::new();
@@ -222,6 +225,7 @@ impl Worker {
         done
     }
 
+    /// A pseudo-random number below `limit`, from a linear congruential generator with the constants of Knuth's MMIX.
     fn random(&mut self, limit: u64) -> u64 {
         self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.rng_state >> 33) % limit
@@ -231,13 +235,13 @@ impl Worker {
 /// Lists all keys with a new client after the restart. Returns that client's history, and the keys.
 fn list_all_keys(addresses: &[String]) -> (History, Vec<String>) {
     let mut reader = Worker::new(CLIENTS, addresses, None);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while !reader.execute(vec![StoreCommand::list("", u32::MAX)]) {
-        assert!(begun.elapsed() < TIMEOUT, "the cluster does not recover");
+        assert!(started_at.elapsed() < TIMEOUT, "the cluster does not recover");
     }
     let operations = reader.history.operations();
-    let history::Outcome::Done { answers, .. } = &operations.last().unwrap().outcome else { unreachable!() };
-    let [CommandReply::List { pairs, more: false }] = &answers[..] else { panic!("{answers:?}") };
-    let found = pairs.iter().map(|(key, _, _)| key.to_string()).collect();
-    (reader.history, found)
+    let history::Outcome::Done { answers: replies, .. } = &operations.last().unwrap().outcome else { unreachable!() };
+    let [CommandReply::List { pairs, more: false }] = &replies[..] else { panic!("{replies:?}") };
+    let keys = pairs.iter().map(|(key, _, _)| key.to_string()).collect();
+    (reader.history, keys)
 }

@@ -39,7 +39,7 @@ impl RunningCommand {
         eventually(text, || self.stderr().contains(text));
     }
 
-    /// Waits until the process ends. Returns `None` if a signal has killed it.
+    /// Waits until the process exits. Returns `None` if a signal has killed it.
     pub fn exit_code(&mut self) -> Option<i32> {
         eventually("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
@@ -103,14 +103,14 @@ fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
     let token = || echo("IOS_LOCK_TOKEN").trim().parse::<u64>().unwrap();
     assert!(token() < token());
     assert!(echo("IOS_CONFIG").contains("ios.toml"), "the command must reach the cluster of its lock");
-    let shown = echo("IOS_LOCK_KEY");
-    assert!(shown.starts_with("job/"), "{shown}");
+    let lock_key = echo("IOS_LOCK_KEY");
+    assert!(lock_key.starts_with("job/"), "{lock_key}");
     assert_eq!(RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "exit 42"]).exit_code(), Some(42));
     assert_eq!(cluster.ios(&["ls", "job/"]), "", "the lock leaves no key behind");
 }
 
 #[test]
-fn command_of_a_killed_or_suspended_holder_has_ended_when_the_next_holder_starts() {
+fn command_of_a_killed_or_suspended_holder_has_exited_when_the_next_holder_starts() {
     let (cluster, file) = one_member();
     for signal in [Signal::KILL, Signal::STOP] {
         let _ = fs::remove_file(&file);
@@ -139,7 +139,7 @@ fn lock_wait_times_out() {
 }
 
 #[test]
-fn sigterm_ends_a_suspended_command() {
+fn sigterm_terminates_a_suspended_command() {
     let (cluster, file) = one_member();
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
     let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
@@ -190,10 +190,10 @@ fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
     let _holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     assert_eq!(codes(&cluster, "15s"), [9; 3]);
-    let quiet = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
-    assert_eq!(quiet, (75, String::new()));
-    let quiet = outcome(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
-    assert_eq!(quiet, (0, String::new()));
+    let result = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
+    assert_eq!(result, (75, String::new()));
+    let result = outcome(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
+    assert_eq!(result, (0, String::new()));
     let mut waiter =
         RunningCommand::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
     waiter.wait_for_notice("waiting");
@@ -216,8 +216,8 @@ fn a_job_runs_once_per_period_and_failed_runs_do_not_count() {
     codes.sort_unstable();
     assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
     assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "a finished run holds no lock");
-    let advice = hosts.iter().map(RunningCommand::stderr).find(|text| text.contains("not run")).unwrap();
-    cluster.ios(&["delete", advice.split_once("ios delete ").unwrap().1.trim()]);
+    let hint = hosts.iter().map(RunningCommand::stderr).find(|text| text.contains("not run")).unwrap();
+    cluster.ios(&["delete", hint.split_once("ios delete ").unwrap().1.trim()]);
     assert_eq!(start("500ms", "true").exit_code(), Some(0));
     eventually("the next period begins", || start("500ms", "true").exit_code() == Some(0));
 }
@@ -233,10 +233,10 @@ fn a_shorter_period_applies_at_once() {
 #[test]
 fn lock_value_identifies_the_holder_but_omits_the_arguments_of_its_command() {
     let (cluster, _) = one_member();
-    for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
-        let holder = RunningCommand::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
-        eventually("the lock or permit is held", || outcome(&cluster, &["leader", claim[1]]).0 == 0);
-        let text = cluster.ios(&["leader", claim[1]]);
+    for arguments in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
+        let holder = RunningCommand::start(&cluster, &[arguments, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
+        eventually("the lock or permit is held", || outcome(&cluster, &["leader", arguments[1]]).0 == 0);
+        let text = cluster.ios(&["leader", arguments[1]]);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&value["pid"], &value["program"]), (&holder.0.id().into(), &"sh".into()));
         assert_eq!(value["host"], rustix::system::uname().nodename().to_str().unwrap());
@@ -271,24 +271,24 @@ fn elections_page_transcripts_match() {
     let (cluster, _) = one_member();
     let mut candidates = Vec::new();
     let (_, section) = include_str!("../../../../docs/recipes/locks.md").split_once("## Elections").unwrap();
-    for (command, answer) in transcript(section) {
-        let words: Vec<&str> = command.split(' ').collect();
-        match words[..] {
+    for (command, expected_output) in transcript(section) {
+        let arguments: Vec<&str> = command.split(' ').collect();
+        match arguments[..] {
             ["ios", "elect", name, value, "--", "./scheduler", "&"] => {
-                assert_eq!(answer, "");
-                // A short lease, so that the test is quick.
+                assert_eq!(expected_output, "");
+                // A short lease, so that the test is fast.
                 let candidate = ["elect", name, value, "--ttl", "2s", "--", "sleep", "60"];
                 candidates.push(RunningCommand::start(&cluster, &candidate));
             }
             ["kill", "-9", "%1"] => candidates[0].signal(Signal::KILL),
-            ["ios", "leader", name] => eventually(&format!("{answer} leads"), || {
-                cluster.command(&["leader", name]).output().unwrap().stdout == answer.as_bytes()
+            ["ios", "leader", name] => eventually(&format!("{expected_output} leads"), || {
+                cluster.command(&["leader", name]).output().unwrap().stdout == expected_output.as_bytes()
             }),
             ["ios", "leader", name, "--watch"] => {
                 let mut command = cluster.command(&["leader", name, "--watch"]);
-                let mut watching = RunningCommand::spawn(command.stdout(Stdio::piped()));
-                let mut lines = BufReader::new(watching.0.stdout.take().unwrap()).lines();
-                answer.lines().for_each(|line| assert_eq!(lines.next().unwrap().unwrap(), line));
+                let mut watcher = RunningCommand::spawn(command.stdout(Stdio::piped()));
+                let mut lines = BufReader::new(watcher.0.stdout.take().unwrap()).lines();
+                expected_output.lines().for_each(|line| assert_eq!(lines.next().unwrap().unwrap(), line));
             }
             _ => panic!("{command}"),
         }

@@ -1,9 +1,9 @@
-//! Disk replacement: a member that has lost its disk rejoins with an empty one. The new disk then votes in place
-//! of the lost one.
+//! Disk replacement: a member that has lost its data directory rejoins with an empty one. The new replica then votes in
+//! place of the lost one.
 
 use crate::fixture::{
     Cluster, IOS, Process, eventually,
-    members::{listed, voters},
+    members::{members_with_role, voters},
     shell, unique_loopback_address,
 };
 use iosdb_core::message::ReportedRole;
@@ -36,7 +36,7 @@ fn one_command_replaces_a_lost_disk() {
     let (lost, leader) = lose_follower(&mut cluster);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
+    assert_eq!((voters(&cluster), members_with_role(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
     assert_both_vote(&mut cluster, lost, leader);
 }
 
@@ -46,7 +46,7 @@ fn a_replacement_continues_after_a_restart() {
     cluster.ios(&["put", "a", "1"]);
     let (lost, _) = lose_follower(&mut cluster);
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
+    eventually("the new disk is a learner", || members_with_role(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
@@ -54,18 +54,18 @@ fn a_replacement_continues_after_a_restart() {
 }
 
 #[test]
-fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
+fn replaced_disk_does_not_request_to_become_a_voter_again() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let id = (cluster.leader() + 1) % 3;
-    let old = cluster.root.path().join("old");
+    let old_data = cluster.root.path().join("old");
     cluster.kill(id);
-    fs::rename(cluster.data(id), &old).unwrap();
+    fs::rename(cluster.data(id), &old_data).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
     eventually("the new disk votes", || cluster.log(id).contains("which may be destroyed"));
     cluster.kill(id);
     fs::remove_dir_all(cluster.data(id)).unwrap();
-    fs::rename(&old, cluster.data(id)).unwrap();
+    fs::rename(&old_data, cluster.data(id)).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
     assert_eq!(cluster.wait(id), Some(0), "the old disk learns of its removal, and the member stops");
     assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
@@ -76,22 +76,22 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let lost = (cluster.leader() + 1) % 3;
-    let kept = cluster.root.path().join("kept");
+    let saved_data = cluster.root.path().join("kept");
     cluster.kill(lost);
-    fs::rename(cluster.data(lost), &kept).unwrap();
-    let advice = || {
+    fs::rename(cluster.data(lost), &saved_data).unwrap();
+    let suggested_command = || {
         let mut serve = cluster.command(&["serve", "--id", &lost.to_string()]);
-        let printed = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
-        let command = printed.split_once("can take its place:\n").unwrap_or_else(|| panic!("{printed}")).1.trim();
-        assert!(command.ends_with(" --replace") && !command.contains("&&"), "{printed}");
+        let stderr = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
+        let command = stderr.split_once("can take its place:\n").unwrap_or_else(|| panic!("{stderr}")).1.trim();
+        assert!(command.ends_with(" --replace") && !command.contains("&&"), "{stderr}");
         command.to_owned()
     };
-    assert!(advice().starts_with(IOS));
-    fs::rename(&kept, cluster.data(lost)).unwrap();
+    assert!(suggested_command().starts_with(IOS));
+    fs::rename(&saved_data, cluster.data(lost)).unwrap();
     fs::write(cluster.disk(lost).join("identity"), "damaged").unwrap();
-    assert!(advice().starts_with("mv "));
+    assert!(suggested_command().starts_with("mv "));
     fs::remove_file(cluster.disk(lost).join("identity")).unwrap();
-    let _replacement = shell(&advice());
+    let _replacement = shell(&suggested_command());
     eventually("the new disk votes", || {
         cluster.status(lost).is_some_and(|status| status.role == ReportedRole::Follower)
     });
@@ -104,12 +104,12 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     let (lost, leader) = lose_follower(&mut cluster);
     let id = lost.to_string();
     let replace = |cluster: &Cluster| cluster.command(&["member", "replace", &id]).output().unwrap();
-    let refused = replace(&cluster);
-    let why = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let output = replace(&cluster);
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     let command = format!("ios serve --id {id} --config FILE --data DIR --join HOST:PORT");
-    assert!(refused.status.code() == Some(4) && why.contains(&command), "{why}");
+    assert!(output.status.code() == Some(4) && stderr.contains(&command), "{stderr}");
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
+    eventually("the new disk is a learner", || members_with_role(&cluster, &["learner"]) == [lost]);
     assert_eq!(cluster.status(lost).unwrap().role, ReportedRole::Learner);
     eventually("the new disk has caught up", || replace(&cluster).status.success());
     assert_both_vote(&mut cluster, lost, leader);
@@ -118,11 +118,11 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
 #[test]
 fn a_disk_that_is_in_use_is_not_replaced() {
     let cluster = Cluster::start(3, "");
-    let other = ((cluster.leader() + 1) % 3).to_string();
+    let follower = ((cluster.leader() + 1) % 3).to_string();
     let leader_address = cluster.client_address(cluster.leader()).to_string();
     let data = cluster.root.path().join("new");
-    let mut serve = cluster.command(&["serve", "--id", &other, "--join", &leader_address, "--replace"]);
-    // It answers health checks while it waits, so it needs addresses of its own.
+    let mut serve = cluster.command(&["serve", "--id", &follower, "--join", &leader_address, "--replace"]);
+    // The second process responds to health checks while it waits, so it needs addresses of its own.
     let host = unique_loopback_address();
     let log = cluster.root.path().join("new.log");
     serve.args(["--listen-client", &format!("{host}:7200"), "--http", &format!("{host}:7300")]);
@@ -136,9 +136,9 @@ fn a_formatted_directory_at_another_address_is_told_how_to_replace_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let (lost, _) = lose_follower(&mut cluster);
-    let old = cluster.peer_address(lost).to_string();
-    let new = format!("{}:7100", unique_loopback_address());
-    cluster.edit_config(|text| text.replace(&old, &new));
-    cluster.launch(lost, "", &["--init"]);
+    let old_address = cluster.peer_address(lost).to_string();
+    let new_address = format!("{}:7100", unique_loopback_address());
+    cluster.edit_config(|text| text.replace(&old_address, &new_address));
+    cluster.start_member_with_options(lost, "", &["--init"]);
     cluster.await_log(lost, "`--join HOST:PORT --replace`");
 }

@@ -1,4 +1,5 @@
-//! Thousands of badly behaved connections at one real member. `runtime/server/src/clients/` tests each limit by itself.
+//! Thousands of badly behaved connections to one real member. The tests in `runtime/server/src/clients/` cover each
+//! limit in isolation.
 
 use crate::{
     fixture::{Cluster, TIMEOUT, connect},
@@ -23,7 +24,8 @@ fn is_open(mut socket: &TcpStream) -> bool {
     socket.read_to_end(&mut Vec::new()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-/// Opens `count` idle connections, a tenth as many with half a request, and one that asks for 100 MiB and never reads.
+/// Opens `count` idle connections, a tenth as many with an incomplete request, and one that requests 100 MiB and never
+/// reads the responses. Checks that another client still works, and that the member's memory use stays bounded.
 fn check_connections(count: usize) {
     iosdb_server::raise_file_limit(2 * count as u64);
     let cluster = Cluster::start(1, "");
@@ -37,10 +39,10 @@ fn check_connections(count: usize) {
     };
     let read = |payload| frame(Body::Read { mode: ReadMode::Leader, payload });
     let hello = frame(Body::Hello);
-    let large = read(vec![0; 1 << 20].into());
+    let large_request = read(vec![0; 1 << 20].into());
     let idle: Vec<_> = (0..count).map(|_| send(&hello)).inspect(|socket| _ = socket.peek(&mut [0]).unwrap()).collect();
-    let _unfinished: Vec<_> = (0..count / 10).map(|_| send(&large[..4096])).collect();
-    let _deaf = send(&read(encode(&[Operation::get(b"large")]).unwrap()).repeat(200));
+    let _unfinished: Vec<_> = (0..count / 10).map(|_| send(&large_request[..4096])).collect();
+    let _never_reading = send(&read(encode(&[Operation::get(b"large")]).unwrap()).repeat(200));
 
     (0..200).for_each(|_| _ = store.put("k", "v").unwrap());
     assert!(idle.iter().all(is_open));
@@ -50,7 +52,7 @@ fn check_connections(count: usize) {
 }
 
 #[test]
-fn idle_unfinished_and_deaf_connections_take_little_memory_and_fail_no_other_client() {
+fn idle_stalled_and_non_reading_connections_use_little_memory_and_affect_no_other_client() {
     check_connections(500);
 }
 

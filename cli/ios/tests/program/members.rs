@@ -75,19 +75,19 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     assert_eq!(voters(&cluster), [0, 1, 2, 3, 4]);
 
     let leader = cluster.leader();
-    let leaving = [leader, (leader + 1) % 3];
-    let printed = cluster.ios(&["member", "remove", &leaving[0].to_string(), &leaving[1].to_string()]);
+    let removed_members = [leader, (leader + 1) % 3];
+    let printed = cluster.ios(&["member", "remove", &removed_members[0].to_string(), &removed_members[1].to_string()]);
     assert!(printed.contains(&format!("n{leader} has handed over the leadership and is removed")), "{printed}");
-    for id in leaving {
+    for id in removed_members {
         assert_eq!(cluster.wait(id), Some(0));
         cluster.start_member(id);
         assert_eq!(cluster.wait(id), Some(0), "a removed member does not run again");
     }
     // The health check passes although the configuration file still lists the removed members.
     cluster.ios(&["health"]);
-    leaving.into_iter().for_each(|id| cluster.remove_machine(id));
+    removed_members.into_iter().for_each(|id| cluster.remove_machine(id));
     let remaining = voters(&cluster);
-    assert!(remaining.len() == 3 && leaving.iter().all(|id| !remaining.contains(id)), "{remaining:?}");
+    assert!(remaining.len() == 3 && removed_members.iter().all(|id| !remaining.contains(id)), "{remaining:?}");
 
     // A write succeeds while any one of the three members is down. The configuration file now lists only these three.
     for id in remaining {
@@ -100,8 +100,8 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     // `ios recover` must notice a running member even if the configuration file does not list it.
     cluster.kill(3);
     cluster.remove_machine(4);
-    let (code, why) = rejection(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
-    assert!(code == 2 && why.contains("has the members n4, which may still run"), "{why}");
+    let (code, stderr) = rejection(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
+    assert!(code == 2 && stderr.contains("has the members n4, which may still run"), "{stderr}");
 }
 
 #[test]
@@ -122,8 +122,8 @@ fn every_member_moves_to_other_ports() {
     let load = Load::start(&cluster);
     // The leader moves last, so that a client can keep its first connection until the last move.
     let leader = cluster.leader();
-    let idle = Store::new(cluster.client_addresses(), Duration::from_secs(10)).unwrap();
-    idle.put(b"idle", b"before").unwrap();
+    let idle_client = Store::new(cluster.client_addresses(), Duration::from_secs(10)).unwrap();
+    idle_client.put(b"idle", b"before").unwrap();
     for id in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let old = [cluster.peer_address(id), cluster.client_address(id)];
         let [peer, client] = old.map(|address| format!("{}:{}", address.ip(), address.port() + 1));
@@ -135,17 +135,17 @@ fn every_member_moves_to_other_ports() {
         eventually("the member has rejoined", || !cluster.ios(&["member", "ls"]).contains(" - "));
     }
     load.finish(&cluster);
-    idle.put(b"idle", b"after").unwrap();
+    idle_client.put(b"idle", b"after").unwrap();
 
-    // If a member's address changes without `ios member move`, the doctor advises running that command.
+    // If a member's address changes without `ios member move`, `ios doctor` suggests running that command.
     let old = format!("{}:7201", cluster.addresses[2]);
-    let new = cluster.client_address(2).to_string();
+    let new_address = cluster.client_address(2).to_string();
     cluster.kill(2);
-    cluster.edit_config(|text| text.replace(&old, &new));
+    cluster.edit_config(|text| text.replace(&old, &new_address));
     cluster.start_member(2);
-    let advice = format!("ios member move 2 --client {new}");
-    eventually("doctor advises the move", || doctor(&cluster).contains(&advice));
-    cluster.ios(&["member", "move", "2", "--client", &new]);
+    let hint = format!("ios member move 2 --client {new_address}");
+    eventually("doctor advises the move", || doctor(&cluster).contains(&hint));
+    cluster.ios(&["member", "move", "2", "--client", &new_address]);
     eventually("doctor no longer complains", || !doctor(&cluster).contains("error    "));
 }
 
@@ -155,8 +155,8 @@ fn members_and_quorum_system_change_together() {
     cluster.leader();
     assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
     cluster.ios(&["member", "add", "1", "2", "--force", "--quorum", "weighted:2,1,1/q2=3/q1=2"]);
-    let shown = cluster.ios(&["cluster", "show"]);
-    assert!(shown.contains("weighted:2,1,1"), "{shown}");
+    let settings = cluster.ios(&["cluster", "show"]);
+    assert!(settings.contains("weighted:2,1,1"), "{settings}");
 }
 
 #[test]
@@ -164,8 +164,8 @@ fn adding_a_second_member_requires_force() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     join(&mut cluster);
-    let (code, why) = rejection(&cluster, &["member", "add", "1"]);
-    assert!(code == 4 && why.contains("--force"), "{why}");
+    let (code, stderr) = rejection(&cluster, &["member", "add", "1"]);
+    assert!(code == 4 && stderr.contains("--force"), "{stderr}");
     cluster.ios(&["member", "add", "1", "--force"]);
     cluster.ios(&["member", "remove", "0"]);
     assert_eq!(cluster.wait(0), Some(0));
@@ -177,26 +177,26 @@ fn adding_a_second_member_requires_force() {
 fn a_change_that_cannot_work_is_rejected_with_its_reason() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
-    let dead = (leader + 1) % 3;
-    let other = ((leader + 2) % 3).to_string();
-    let taken = cluster.peer_address(1).to_string();
+    let dead_member = (leader + 1) % 3;
+    let live_follower = ((leader + 2) % 3).to_string();
+    let used_address = cluster.peer_address(1).to_string();
     cluster.ios(&["put", "a", "1"]);
-    cluster.kill(dead);
+    cluster.kill(dead_member);
     for (arguments, code, reason) in [
         (&["member", "add", "7"][..], 4, "ios serve --id 7 --config FILE --data DIR --join HOST:PORT"),
         (&["member", "move", "7", "--peer", "127.0.0.1:1"], 2, "n7 is not a member"),
-        (&["member", "move", "0", "--peer", &taken], 4, "would both have the address"),
+        (&["member", "move", "0", "--peer", &used_address], 4, "would both have the address"),
         (&["member", "remove", "0", "1", "2"], 4, "not done"),
         // After this removal, every quorum would need the dead member.
-        (&["member", "remove", &other], 4, "quorum"),
+        (&["member", "remove", &live_follower], 4, "quorum"),
     ] {
-        let refused = rejection(&cluster, arguments);
-        assert!(refused.0 == code && refused.1.contains(reason), "{arguments:?}: {refused:?}");
+        let result = rejection(&cluster, arguments);
+        assert!(result.0 == code && result.1.contains(reason), "{arguments:?}: {result:?}");
     }
     assert_eq!(voters(&cluster), [0, 1, 2]);
 
     // A member that is removed while it is down learns of its removal when it comes back.
-    cluster.ios(&["member", "remove", &dead.to_string()]);
-    cluster.start_member(dead);
-    assert_eq!(cluster.wait(dead), Some(0));
+    cluster.ios(&["member", "remove", &dead_member.to_string()]);
+    cluster.start_member(dead_member);
+    assert_eq!(cluster.wait(dead_member), Some(0));
 }

@@ -126,8 +126,8 @@ fn manual_lists_all_metrics() {
         let labels = series.trim_start_matches("_bucket").split(',').filter_map(|label| label.split_once('='));
         let labels: Vec<_> =
             labels.filter(|(label, _)| *label != "le").map(|(label, _)| format!("`{label}`")).collect();
-        let by = if labels.is_empty() { "" } else { " by " };
-        format!("| `{name}` | {kind}{by}{} | {help} |\n", labels.join(", "))
+        let separator = if labels.is_empty() { "" } else { " by " };
+        format!("| `{name}` | {kind}{separator}{} | {help} |\n", labels.join(", "))
     };
     let rows: String = parse_metrics(&page).into_iter().map(row).collect();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/monitoring.md");

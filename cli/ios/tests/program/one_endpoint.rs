@@ -1,7 +1,7 @@
 //! One endpoint is enough: a client that knows a single follower finds the leader. The client keeps working when that
 //! follower or the leader dies. It also works if that endpoint is the only address that it can reach.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, eventually, members::join};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, eventually, members::join};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Nanos,
@@ -25,7 +25,7 @@ fn follower_and_leader(cluster: &Cluster) -> (u8, u8) {
 /// Runs the binary with the address of one member as its only endpoint.
 fn run_with_endpoint(cluster: &Cluster, id: u8, arguments: &[&str]) -> Output {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     let address = cluster.client_address(id).to_string();
     command.args(arguments).args(["--timeout", "15s", "--endpoints", &address]).output().unwrap()
 }
@@ -60,14 +60,15 @@ fn client_survives_a_failover_and_the_loss_of_its_only_endpoint() {
     put("without the only configured endpoint");
 }
 
-/// Passes each connection to the next of `targets`, and closes it if that one is down.
-fn balancer(targets: Vec<SocketAddr>) -> String {
+/// Starts a round-robin TCP load balancer, and returns its address. It forwards each connection to the next of
+/// `targets`, and closes the connection if that target is down.
+fn start_load_balancer(targets: Vec<SocketAddr>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
-        for (near, target) in listener.incoming().flatten().zip(targets.iter().cycle()) {
-            let Ok(far) = TcpStream::connect(target) else { continue };
-            for (mut from, mut to) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+        for (client, target) in listener.incoming().flatten().zip(targets.iter().cycle()) {
+            let Ok(server) = TcpStream::connect(target) else { continue };
+            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
                 thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
             }
         }
@@ -76,33 +77,35 @@ fn balancer(targets: Vec<SocketAddr>) -> String {
 }
 
 #[test]
-fn commands_work_although_no_stored_address_does() {
+fn commands_work_through_a_load_balancer_when_no_advertised_address_is_reachable() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     let learner = join(&mut cluster);
-    let [at_learner, at_any] =
-        [&[learner][..], &[0, 1, 2]].map(|ids| balancer(ids.iter().map(|id| cluster.client_address(*id)).collect()));
+    let [learner_endpoint, voters_endpoint] = [&[learner][..], &[0, 1, 2]]
+        .map(|ids| start_load_balancer(ids.iter().map(|id| cluster.client_address(*id)).collect()));
     let dir = cluster.root.path().to_owned();
     let run = |endpoint: &str, line: &str| {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         command.current_dir(&dir).args(["--timeout", "15s", "--endpoints", endpoint]);
         let output = command.args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(run(&at_any, "health --wait").matches(" healthy").count(), 4);
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    for (id, address) in [&silent.local_addr().unwrap().to_string(), "127.0.0.1:1", "127.0.0.1:2"].iter().enumerate() {
-        run(&at_any, &format!("member move {id} --client {address} --force"));
+    assert_eq!(run(&voters_endpoint, "health --wait").matches(" healthy").count(), 4);
+    let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    for (id, address) in
+        [&silent_listener.local_addr().unwrap().to_string(), "127.0.0.1:1", "127.0.0.1:2"].iter().enumerate()
+    {
+        run(&voters_endpoint, &format!("member move {id} --client {address} --force"));
     }
-    for endpoint in [&at_learner, &at_any] {
+    for endpoint in [&learner_endpoint, &voters_endpoint] {
         for line in ["incr n", "get n", "lock l -- true", "backup .", "export", "top --once", "member ls", "transfer"] {
             run(endpoint, line);
         }
     }
-    run(&at_learner, &format!("member add {learner}"));
+    run(&learner_endpoint, &format!("member add {learner}"));
     cluster.kill(cluster.leader());
-    assert_eq!(run(&at_any, "incr n"), "3\n");
-    run(&at_any, "cluster set window=7");
+    assert_eq!(run(&voters_endpoint, "incr n"), "3\n");
+    run(&voters_endpoint, "cluster set window=7");
 }

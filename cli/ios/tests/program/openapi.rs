@@ -12,31 +12,33 @@ fn resolve<'a>(api: &'a Value, item: &'a Value) -> &'a Value {
 }
 
 /// Whether `value` matches `schema`. The check is stricter than JSON Schema: it rejects fields that the schema omits.
-fn fits(api: &Value, schema: &Value, value: &Value) -> bool {
+fn matches_schema(api: &Value, schema: &Value, value: &Value) -> bool {
     let schema = resolve(api, schema);
     let list = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
     let has_type = |name: &str| schema["type"] == name || list("type").contains(&name.into());
     let schema_of_field = |name: &str| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
     match value {
-        _ if schema == true || list("anyOf").iter().any(|choice| fits(api, choice, value)) => true,
+        _ if schema == true || list("anyOf").iter().any(|choice| matches_schema(api, choice, value)) => true,
         Value::Null => has_type("null"),
         Value::Bool(_) => has_type("boolean"),
         Value::Number(number) => has_type("number") || has_type("integer") && !number.is_f64(),
         Value::String(_) => has_type("string") && (list("enum").is_empty() || list("enum").contains(value)),
-        Value::Array(items) => has_type("array") && items.iter().all(|item| fits(api, &schema["items"], item)),
+        Value::Array(items) => {
+            has_type("array") && items.iter().all(|item| matches_schema(api, &schema["items"], item))
+        }
         Value::Object(fields) => {
             has_type("object")
                 && list("required").iter().all(|name| fields.contains_key(name.as_str().unwrap()))
-                && fields.iter().all(|(name, field)| fits(api, schema_of_field(name), field))
+                && fields.iter().all(|(name, field)| matches_schema(api, schema_of_field(name), field))
         }
     }
 }
 
 #[test]
-fn a_missing_unknown_or_mistyped_field_does_not_fit() {
+fn missing_unknown_or_mistyped_field_does_not_match_the_schema() {
     let schema = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "integer"}}});
     let values = [json!({"a": 1}), json!({}), json!({"a": 1, "b": 1}), json!({"a": "1"})];
-    assert_eq!(values.map(|value| fits(&schema, &schema, &value)), [true, false, false, false]);
+    assert_eq!(values.map(|value| matches_schema(&schema, &schema, &value)), [true, false, false, false]);
 }
 
 /// An example request body for an operation of the OpenAPI file.
@@ -53,19 +55,22 @@ fn example<'a>(path: &str, operation: &'a Value) -> &'a str {
 }
 
 #[test]
-fn every_route_is_described_and_answers_as_described() {
+fn every_route_is_described_and_responds_as_described() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let address = cluster.http_address(leader);
     cluster.ios(&["health", "--wait"]);
-    // One member is killed, so that the overview also contains a finding with commands.
+    // One member is killed, so that the overview also contains a diagnostic with commands.
     cluster.kill((leader + 1) % 3);
     eventually("there is a finding", || get(address, "/overview").1.contains(r#""commands":[""#));
     let api: Value = serde_json::from_str(&get(address, "/openapi.json").1).unwrap();
     let paths = api["paths"].as_object().unwrap();
 
     for method in METHODS.iter().filter(|path| !path.contains("Health") && !path.ends_with("RangeStream")) {
-        assert!(paths.values().any(|it| it["post"]["operationId"] == method[1..].replace('/', ".")), "{method}");
+        assert!(
+            paths.values().any(|path_item| path_item["post"]["operationId"] == method[1..].replace('/', ".")),
+            "{method}"
+        );
     }
     for route in get(address, "/unknown").1.split([' ', ',', '?']).filter(|word| word.starts_with('/')) {
         assert!(paths.keys().any(|path| path.split('/').nth(1) == route.split('/').nth(1)), "{route}");
@@ -85,12 +90,16 @@ fn every_route_is_described_and_answers_as_described() {
             assert!(![405, 501].contains(&status) && !body.contains("Not Found"), "{context}");
             let error = path.starts_with("/v3/").then_some(&responses["default"]);
             let content = &resolve(&api, responses.get(status.to_string()).or(error).expect(&context))["content"];
-            let (kind, content) = content.as_object().unwrap().iter().find(|it| head.contains(it.0)).expect(&context);
+            let (kind, content) =
+                content.as_object().unwrap().iter().find(|media_type| head.contains(media_type.0)).expect(&context);
             if kind == "application/json" {
                 // A long reply uses chunked encoding, in which lines with chunk lengths alternate with lines of data.
                 let skipped = usize::from(head.contains("chunked"));
                 let text: String = body.split("\r\n").skip(skipped).step_by(2).collect();
-                assert!(fits(&api, &content["schema"], &serde_json::from_str(&text).expect(&context)), "{context}");
+                assert!(
+                    matches_schema(&api, &content["schema"], &serde_json::from_str(&text).expect(&context)),
+                    "{context}"
+                );
             }
         }
     }

@@ -4,7 +4,7 @@ use crate::fixture::{Cluster, http::send_request};
 use rustix::process::Signal;
 use std::{fs, thread, time::Duration};
 
-/// The gateway retries a request that gets no answer. The leader must deduplicate the retries.
+/// The gateway retries a request that gets no response. The leader must deduplicate the retries.
 #[test]
 fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     const PUTS: u64 = 10;

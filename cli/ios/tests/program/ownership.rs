@@ -1,4 +1,4 @@
-//! A permission error is not reported as disk damage.
+//! A permission error is not reported as disk corruption.
 
 use crate::fixture::{
     assert_success, code_and_text,
@@ -11,9 +11,9 @@ use std::{
 
 #[test]
 fn permission_error_is_not_reported_as_disk_corruption() {
-    let (cluster, program) = unprivileged(1);
+    let (cluster, binary) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
-    let mut member = as_service(&program, &serve).stderr(std::process::Stdio::null()).spawn().unwrap();
+    let mut member = as_service(&binary, &serve).stderr(std::process::Stdio::null()).spawn().unwrap();
     let put_output = cluster.command(&["put", "a", "1", "--timeout", "15s"]).output();
     member.kill().and_then(|()| member.wait()).unwrap();
     assert_success(&put_output.unwrap());
@@ -27,7 +27,7 @@ fn permission_error_is_not_reported_as_disk_corruption() {
         let path = cluster.disk(0).join(file);
         let original_permissions = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-        let (code, text) = code_and_text(&mut as_service(&program, command));
+        let (code, text) = code_and_text(&mut as_service(&binary, command));
         fs::set_permissions(&path, original_permissions).unwrap();
         let cause = format!("n0/member/ios/{file} has the permissions {mode:03o}");
         assert!(code == 2 && text.contains("Permission denied") && text.contains(&cause), "{command:?}: {text}");

@@ -3,7 +3,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, clean,
+        Cluster, IOS, clean_environment,
         pages::{lines, script, transcript},
     },
     register::register,
@@ -44,7 +44,7 @@ fn check_transcripts(page: &'static str) {
     cluster.leader();
     let (script, expected) = script(&transcript(page));
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let ios_directory = Path::new(IOS).parent().unwrap().display().to_string();
     shell
         .env("PATH", format!("{ios_directory}:{}", std::env::var("PATH").unwrap()))

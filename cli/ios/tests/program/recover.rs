@@ -4,7 +4,7 @@
 use crate::fixture::{
     Cluster, IOS,
     backups::restored,
-    clean, eventually,
+    clean_environment, eventually,
     pages::{commands, lines},
 };
 use rustix::process::Signal;
@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("../../../../docs/operations/recovery.md");
 /// Runs a line in a shell, and returns its output and exit code.
 fn run(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let output = shell.args(["-c", &format!("exec 2>&1\n{line}")]).current_dir(cluster.root.path()).output().unwrap();
     (String::from_utf8(output.stdout).unwrap(), output.status.code().unwrap())
 }
@@ -67,9 +67,9 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     });
     let takeover = PAGE.lines().find(|line| line.starts_with("$ ios recover takeover")).unwrap();
     let takeover = for_member(2, takeover.trim_start_matches("$ "));
-    let is_advised = commands(&diagnostic).iter().any(|command| command.ends_with(&takeover));
-    assert!(is_advised, "the advice differs from the page: {diagnostic}");
-    // `takeover.rs` follows that advice. This test takes the page's other way.
+    let is_suggested = commands(&diagnostic).iter().any(|command| command.ends_with(&takeover));
+    assert!(is_suggested, "the advice differs from the page: {diagnostic}");
+    // `takeover.rs` tests that hint. This test follows the page's alternative procedure: seal, build and restore.
     cluster.kill(2);
     let [seal_command, build_command] = &[seal, build].map(|line| format!("{IOS} {}", for_member(2, line)));
     let printed = run_ok(&cluster, seal_command);
@@ -103,7 +103,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
 }
 
 #[test]
-fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
+fn disk_with_an_old_identity_file_can_be_recovered_only_with_accept_loss() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(0);
@@ -128,7 +128,7 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
 }
 
 #[test]
-fn an_incomplete_copy_is_named_although_another_disk_is_missing() {
+fn incomplete_copy_is_reported_even_if_another_disk_is_missing() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     (0..10).for_each(|_| drop(cluster.ios(&["put", "a", &"1".repeat(9000)])));
@@ -158,7 +158,7 @@ fn a_recovered_file_has_the_date_of_its_data() {
 }
 
 #[test]
-fn a_disk_without_a_usable_state_points_only_to_a_backup() {
+fn recover_suggests_restoring_a_backup_if_a_disk_has_no_usable_state() {
     let mut cluster =
         Cluster::start(1, "[node]\nsnapshot_interval = 5\n[journal]\nsegment_records = 16\nsegment_bytes = 65536");
     let snapshots = cluster.disk(0).join("snap");
@@ -175,9 +175,9 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let assert_rejected = |cluster: &Cluster, arguments: &str, expected_code: i32, why: &str| {
+    let assert_rejected = |cluster: &Cluster, arguments: &str, expected_code: i32, reason: &str| {
         let (printed, exit_code) = recover(cluster, arguments);
-        assert!(exit_code == expected_code && printed.contains(why), "{arguments}: {exit_code}: {printed}");
+        assert!(exit_code == expected_code && printed.contains(reason), "{arguments}: {exit_code}: {printed}");
         assert!(!cluster.root.path().join("new.ios").exists());
     };
     assert_rejected(&cluster, "show n1", 2, "is in use by another process");
@@ -227,7 +227,7 @@ fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
 
 #[test]
 fn intact_blocks_and_records_of_several_disks_are_combined() {
-    for (lost, corrupted) in [("log", "snap"), ("snap", "log")] {
+    for (deleted_directory, corrupted_directory) in [("log", "snap"), ("snap", "log")] {
         let settings = "[node]\nsnapshot_interval = 20\nsnapshot_block = 64\n\
                         [journal]\nsegment_bytes = 65536\nsegment_records = 128\n";
         let mut cluster = Cluster::start(2, settings);
@@ -240,8 +240,9 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
         eventually("both have a snapshot", || (0..2).all(|id| cluster.log(id).contains("took a snapshot")));
         (0..2).for_each(|id| cluster.kill(id));
         for (id, value) in (0..).zip(&values) {
-            run_ok(&cluster, &format!("rm n{id}/member/ios/{lost}/*"));
-            let (file, offset) = crate::inspect::find(&cluster.disk(id).join(corrupted), &value.as_bytes()[..20]);
+            run_ok(&cluster, &format!("rm n{id}/member/ios/{deleted_directory}/*"));
+            let (file, offset) =
+                crate::inspect::find(&cluster.disk(id).join(corrupted_directory), &value.as_bytes()[..20]);
             let mut bytes = fs::read(&file).unwrap();
             bytes[offset] ^= 1;
             fs::write(file, bytes).unwrap();
@@ -255,11 +256,11 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
 }
 
 #[test]
-fn a_disk_without_its_identity_gives_back_all_keys() {
-    for (damage, records) in [("rm n0/member/ios/identity", 4), ("echo noise > n0/member/ios/identity", 128)] {
+fn all_keys_are_recovered_from_a_disk_without_its_identity_file() {
+    for (corrupt_command, records) in [("rm n0/member/ios/identity", 4), ("echo noise > n0/member/ios/identity", 128)] {
         let cluster =
             stopped_after_a_snapshot(&format!("journal.segment_bytes = 65536\njournal.segment_records = {records}\n"));
-        run_ok(&cluster, &format!("{damage}; find n0 | xargs touch -d 2001-01-01"));
+        run_ok(&cluster, &format!("{corrupt_command}; find n0 | xargs touch -d 2001-01-01"));
         let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
         assert!(exit_code == 10 && printed.contains("identity file"), "{printed}");
         assert_eq!(recover(&cluster, "seal n0").1, 0);

@@ -72,9 +72,9 @@ fn dropped_acquire_future_leaves_the_queue_and_dropped_guard_releases_the_lock()
         // No lease expires during the test.
         let lock = store.lock("job").ttl(Duration::from_secs(3600));
         let guard = lock.clone().acquire().await.unwrap();
-        let waiting = tokio::spawn(lock.clone().acquire());
+        let waiter = tokio::spawn(lock.clone().acquire());
         wait_for_count(&store, "job/", 2).await;
-        waiting.abort();
+        waiter.abort();
         wait_for_count(&store, "job/", 1).await;
         drop(guard);
         // These futures are dropped at various stages: before the lease is granted, in the queue, or just after they
@@ -114,11 +114,11 @@ fn slowly_read_watch_gets_every_change_and_ends_when_its_store_is_closed() {
     async fn test(store: Store) {
         let mut watch = store.watch("big/").await.unwrap();
         // Writes three times as many bytes as the watch's flow-control credit, while nobody reads the watch.
-        let mut written = Vec::new();
+        let mut revisions = Vec::new();
         for key in 0..30 {
-            written.push(store.put(format!("big/{key}"), vec![b'v'; 100_000]).await.unwrap());
+            revisions.push(store.put(format!("big/{key}"), vec![b'v'; 100_000]).await.unwrap());
         }
-        for revision in written {
+        for revision in revisions {
             assert_eq!(next_item(&mut watch).await.unwrap().unwrap().revision, revision);
         }
         assert!(poll_once(watch.next()).await.is_none());

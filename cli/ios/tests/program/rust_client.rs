@@ -26,16 +26,16 @@ fn basic_calls_return_plain_values() {
     assert_eq!((value.bytes.as_slice(), value.modified), (&b"1"[..], first));
     assert!(store.put_if_absent("b", "2").unwrap() && !store.put_if_absent("b", "3").unwrap());
     assert!(store.compare_and_set("b", "2", "3").unwrap() && !store.compare_and_set("b", "2", "4").unwrap());
-    let listed = store.range("").limit(10).entries().unwrap();
+    let entries = store.range("").limit(10).entries().unwrap();
     assert_eq!(
-        listed.iter().map(|(key, value)| (&key[..], &value.bytes[..])).collect::<Vec<_>>(),
+        entries.iter().map(|(key, value)| (&key[..], &value.bytes[..])).collect::<Vec<_>>(),
         [(&b"a"[..], &b"1"[..]), (b"b", b"3")]
     );
     assert_eq!((store.delete("a").unwrap(), store.delete("a").unwrap()), (true, false));
     let too_many = (0..40_000).fold(Transaction::new(), |transaction, _| transaction.then(Operation::get("a")));
     assert!(matches!(store.commit(&too_many), Err(StoreError::Invalid(_))));
-    let refused = store.get(vec![0; 1_600_000]);
-    assert!(matches!(refused, Err(StoreError::NotDone(WhyNotDone::Refused(_)))), "{refused:?}");
+    let oversized_get = store.get(vec![0; 1_600_000]);
+    assert!(matches!(oversized_get, Err(StoreError::NotDone(WhyNotDone::Refused(_)))), "{oversized_get:?}");
     // Together, these five values are too large for a single reply.
     let value = vec![b'v'; 1_000_000];
     (0..5).for_each(|key| _ = store.put(format!("big{key}"), &value).unwrap());
@@ -76,12 +76,15 @@ fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
         let changes = changes.map(Result::unwrap).take_while(|change| change.revision < end_revision);
         changes.map(|change| change.value.unwrap().bytes).collect::<Vec<_>>()
     };
-    let seen = values(changes);
-    assert!(seen.len() > 190 && seen.is_sorted_by_key(|value| str::from_utf8(value).unwrap().parse::<u32>().unwrap()));
+    let seen_values = values(changes);
+    assert!(
+        seen_values.len() > 190
+            && seen_values.is_sorted_by_key(|value| str::from_utf8(value).unwrap().parse::<u32>().unwrap())
+    );
     drop(store.watch_from("conf/", first).unwrap());
     store.delete("conf/a").unwrap();
-    // `replay` first repeats the values in `seen`. Its next change is the deletion.
-    let mut replay = replay.skip(seen.len());
+    // `replay` first repeats `seen_values`. Its next change is the deletion.
+    let mut replay = replay.skip(seen_values.len());
     assert_eq!(replay.next().unwrap().unwrap().value, None);
 }
 
@@ -91,13 +94,13 @@ fn transactions_and_leases_are_typed() {
     cluster.leader();
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();
     let lease = store.grant(Duration::from_secs(60)).unwrap();
-    let claim = Transaction::new()
+    let become_leader = Transaction::new()
         .when(Compare::absent("leader"))
         .then(Operation::put_with_lease("leader", "me", lease))
         .otherwise(Operation::get("leader"));
-    let first = store.commit(&claim).unwrap();
+    let first = store.commit(&become_leader).unwrap();
     assert_eq!((first.succeeded, first.revision, first.entries()), (true, Revision(2), vec![]));
-    let second = store.commit(&claim).unwrap();
+    let second = store.commit(&become_leader).unwrap();
     let (key, value) = second.entries()[0];
     assert_eq!((second.succeeded, &key[..], &value.bytes[..]), (false, &b"leader"[..], &b"me"[..]));
     assert_eq!((value.created, value.modified, value.version, value.lease), (Revision(2), Revision(2), 1, lease));
@@ -134,7 +137,7 @@ fn transaction_returns_a_result_for_each_operation() {
 }
 
 #[test]
-fn jobs_example_gives_each_job_to_one_worker_until_the_workers_lease_ends() {
+fn jobs_example_gives_each_job_to_one_worker_until_the_workers_lease_is_revoked() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();

@@ -21,8 +21,8 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
         "{:?}",
         first.state()
     );
-    let refused = store.lock("job").wait_timeout(Duration::from_millis(200)).acquire().unwrap_err();
-    assert!(matches!(&refused, StoreError::NotObtained(WhyNotObtained::Busy { .. })), "{refused}");
+    let error = store.lock("job").wait_timeout(Duration::from_millis(200)).acquire().unwrap_err();
+    assert!(matches!(&error, StoreError::NotObtained(WhyNotObtained::Busy { .. })), "{error}");
     let key = first.key().to_vec();
     let token = first.token();
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
@@ -30,9 +30,9 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     let stale_fence = {
         let fence = iosdb_client::Fence { key: key.into(), token };
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| store.lock("job").acquire().unwrap());
+            let waiter = scope.spawn(|| store.lock("job").acquire().unwrap());
             assert!(first.release());
-            let second = waiting.join().unwrap();
+            let second = waiter.join().unwrap();
             assert!(second.token() > token && second.is_held());
         });
         fence
@@ -57,31 +57,31 @@ fn a_key_without_a_lease_does_not_count_as_a_leader() {
     store.put("deploy/version", "7").unwrap();
     let leader = store.election("deploy").leader();
     assert!(
-        matches!(&leader, Err(StoreError::NotObtained(why)) if why.to_string().contains("has no lease")),
+        matches!(&leader, Err(StoreError::NotObtained(reason)) if reason.to_string().contains("has no lease")),
         "{leader:?}"
     );
 }
 
 #[test]
-fn a_lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_answer() {
+fn lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_respond() {
     let (mut cluster, store) = one_member();
     let lock = store.lock("job").ttl(Duration::from_secs(2)).acquire().unwrap();
     cluster.signal(0, Signal::STOP);
-    let mut seen = Vec::new();
-    while seen.last() != Some(&"lost") {
+    let mut seen_states = Vec::new();
+    while seen_states.last() != Some(&"lost") {
         let state = match lock.state() {
             LeaseState::Held(_) => "held",
             LeaseState::AtRisk(_) => "at risk",
             LeaseState::Lost => "lost",
         };
-        if seen.last() != Some(&state) {
-            seen.push(state);
+        if seen_states.last() != Some(&state) {
+            seen_states.push(state);
         }
         thread::sleep(Duration::from_millis(5));
     }
     lock.wait_until_lost();
     cluster.signal(0, Signal::CONT);
-    assert_eq!(seen, ["held", "at risk", "lost"]);
+    assert_eq!(seen_states, ["held", "at risk", "lost"]);
     assert!(!lock.release());
 
     let lock = store.lock("job").acquire().unwrap();

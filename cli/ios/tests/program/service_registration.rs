@@ -44,7 +44,7 @@ fn registered_key_is_recreated_while_the_command_runs() {
 #[test]
 fn command_that_exits_during_an_outage_is_not_reported_as_running() {
     let (mut cluster, _) = one_member();
-    // The command exits while the first lease renewal during the outage is still unanswered.
+    // The command exits while the first lease renewal during the outage is still waiting for a response.
     let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";
     let arguments = ["register", "web", "a", "--ttl", "2s", "--timeout", "4s", "--", "sh", "-c", script];
     let mut service = RunningCommand::start(&cluster, &arguments);

@@ -2,7 +2,7 @@
 //! SIGUSR2) do not stop `ios`.
 
 use crate::{
-    fixture::{Cluster, clean, eventually, ignores_signal, setsid},
+    fixture::{Cluster, clean_environment, eventually, ignores_signal, setsid},
     locking::{RunningCommand, command, one_member, wait_for_lines},
 };
 use rustix::process::{Pid, Signal};
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> RunningCommand {
     let ios = command(cluster, arguments);
     let mut launcher = Command::new(setsid());
-    clean(&mut launcher);
+    clean_environment(&mut launcher);
     launcher.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
     RunningCommand::spawn(launcher.current_dir(cluster.root.path()).stdout(Stdio::null()))
 }

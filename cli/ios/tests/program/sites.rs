@@ -3,10 +3,10 @@
 use crate::{
     copies::expect,
     fixture::{
-        Cluster, IOS, clean, code_and_text, connect, eventually,
+        Cluster, IOS, clean_environment, code_and_text, connect, eventually,
         http::{get, send_request},
-        members::{join, listed},
-        pages::{claimed, read},
+        members::{join, members_with_role},
+        pages::{marked_blocks, read},
     },
 };
 use iosdb_core::message::ReportedRole;
@@ -20,10 +20,11 @@ use std::{
 };
 
 const PAGE: &str = "docs/operations/sites.md";
-/// The rows of [`places`] for the page's layout "One site and a copy".
-const COPY: &str = "0 preferred west, 1 preferred west, 2 preferred west, 3 reader east, 4 reader east, 5 reader east";
+/// The result of [`placements`] for the page's layout "One site and a copy".
+const SITE_AND_COPY_PLACEMENTS: &str =
+    "0 preferred west, 1 preferred west, 2 preferred west, 3 reader east, 4 reader east, 5 reader east";
 
-/// The page's layout "One site and a copy", with the key `a` on all members.
+/// Starts a cluster with the page's layout "One site and a copy", in which all members have the key `a`.
 fn site_and_copy() -> Cluster {
     let page = read(PAGE);
     let file = page.split("```toml\n").nth(2).unwrap().split("```").next().unwrap();
@@ -43,13 +44,13 @@ fn run(cluster: &Cluster, line: &str) -> String {
     cluster.ios(&Vec::from_iter(line.trim_start_matches("ios ").split_whitespace()))
 }
 
-/// The id, the role and the zone in each of these JSON rows.
-fn summary(rows: &Value, id: &str) -> String {
-    let row = |row: &Value| format!("{} {} {}", row[id], row["member_role"], row["zone"]).replace('"', "");
+/// Formats the id, the role and the zone of each JSON row. `id_field` is the name of the field that holds the id.
+fn summary(rows: &Value, id_field: &str) -> String {
+    let row = |row: &Value| format!("{} {} {}", row[id_field], row["member_role"], row["zone"]).replace('"', "");
     Vec::from_iter(rows.as_array().unwrap().iter().map(row)).join(", ")
 }
 
-fn places(cluster: &Cluster) -> String {
+fn placements(cluster: &Cluster) -> String {
     summary(&serde_json::from_str(&run(cluster, "member ls -o json")).unwrap(), "id")
 }
 
@@ -58,24 +59,24 @@ fn await_leader(cluster: &Cluster, ids: &[u8]) {
     eventually(&format!("one of {ids:?} leads"), || ids.iter().any(leads));
 }
 
-/// A call of etcd's API.
+/// Calls etcd's JSON API at a member, and returns the response. The call must succeed.
 fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
-    let (status, _, answer) =
+    let (status, _, response) =
         send_request(cluster.client_address(id), &format!("POST /v3/{method}"), "", body.as_bytes());
-    assert_eq!(status, 200, "{method} at n{id}: {}", String::from_utf8_lossy(&answer));
-    serde_json::from_slice(&answer).unwrap()
+    assert_eq!(status, 200, "{method} at n{id}: {}", String::from_utf8_lossy(&response));
+    serde_json::from_slice(&response).unwrap()
 }
 
 #[test]
-fn the_layouts_of_the_page_survive_what_it_says() {
-    let blocks = claimed::<6>(PAGE);
+fn documented_layouts_survive_the_documented_failures() {
+    let blocks = marked_blocks::<6>(PAGE);
     let dir = tempfile::tempdir().unwrap();
     for pair in blocks.chunks(2) {
         fs::write(dir.path().join("ios.toml"), &pair[0]).unwrap();
         let transcript = pair[1].replace("\\\n", "");
         let (line, expected) = transcript.strip_prefix("$ ios ").unwrap().split_once('\n').unwrap();
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         assert_eq!(code_and_text(command.args(line.split_whitespace()).current_dir(&dir)), (0, expected.to_owned()));
     }
 }
@@ -100,7 +101,7 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
     expect(&cluster, "member set n0 n1 --zone west", 0, "n1 has the role voter in the zone west\nepoch 1 ");
     expect(&cluster, "member set west=tiebreaker n1=preferred", 0, "the role preferred in the zone west\nepoch 2 ");
     expect(&cluster, "member set n1=preferred", 0, "epoch 2 ");
-    for (words, code, why) in [
+    for (arguments, code, reason) in [
         (
             "wets=voter",
             2,
@@ -113,17 +114,17 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
         ("n0 --zone n1", 2, "would be taken for a member"),
         ("west=reader n2=reader --force", 4, "every member is a reader"),
     ] {
-        expect(&cluster, &format!("member set {words}"), code, why);
+        expect(&cluster, &format!("member set {arguments}"), code, reason);
     }
     join(&mut cluster);
     expect(&cluster, "member add 3 --role reader --zone east", 0, "and the role reader in the zone east");
     let expected = "0 tiebreaker west, 1 preferred west, 2 voter null, 3 reader east";
     await_leader(&cluster, &[1]);
     cluster.ios(&["health", "--wait"]);
-    assert_eq!(places(&cluster), expected);
+    assert_eq!(placements(&cluster), expected);
     assert_eq!(summary(&serde_json::from_str(&run(&cluster, "status -o json")).unwrap(), "node"), expected);
 
-    // The others know the place of a silent member.
+    // The other members report the role and zone of a member that is down.
     cluster.kill(3);
     let mut overview = Value::Null;
     eventually("a survey of n0 misses n3", || {
@@ -143,17 +144,19 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
 }
 
 #[test]
-fn no_vote_is_given_up_without_force() {
+fn role_change_that_reduces_fault_tolerance_is_rejected_without_force() {
     let mut cluster = site_and_copy();
-    // Each of these alone leaves three voters.
-    let at_once = ["n0=reader", "n1=reader"].map(|it| cluster.command(&["member", "set", it, "n3=voter"]).spawn());
-    let done = at_once.into_iter().filter_map(|child| child.unwrap().wait().unwrap().success().then_some(()));
-    assert_eq!((done.count(), listed(&cluster, &["reader"]).len()), (1, 3));
+    // Each of these two concurrent changes alone leaves three voters, but both together would leave only two.
+    let concurrent_changes =
+        ["n0=reader", "n1=reader"].map(|change| cluster.command(&["member", "set", change, "n3=voter"]).spawn());
+    let successes =
+        concurrent_changes.into_iter().filter_map(|child| child.unwrap().wait().unwrap().success().then_some(()));
+    assert_eq!((successes.count(), members_with_role(&cluster, &["reader"]).len()), (1, 3));
 
     cluster.kill(4);
     eventually("the leader misses n4", || {
         let rows: Value = serde_json::from_str(&run(&cluster, "member ls -o json")).unwrap();
-        rows[4]["silent_ms"].as_u64().is_some_and(|silent| silent > 2000)
+        rows[4]["silent_ms"].as_u64().is_some_and(|silent_ms| silent_ms > 2000)
     });
     expect(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not answer");
 }
@@ -163,7 +166,8 @@ fn the_leader_returns_to_a_preferred_member() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["health", "--wait"]);
-    // A member that has just lost office would wait for 30 s. A new epoch forgets that.
+    // A preferred member that has just lost the leadership would wait 30 seconds before it takes it back. A new epoch
+    // resets that delay.
     cluster.kill(2);
     run(&cluster, "member set n2=preferred n1=tiebreaker");
     await_leader(&cluster, &[0]);
@@ -175,7 +179,7 @@ fn the_leader_returns_to_a_preferred_member() {
 }
 
 #[test]
-fn a_reader_serves_the_clients_of_etcd_and_is_not_needed() {
+fn reader_serves_etcd_clients_and_is_not_needed_for_commits() {
     let mut cluster = Cluster::prepare_with_config(2, |hosts| {
         let tables = hosts.iter().zip(0..).map(|(host, id)| iosdb_harness::Addresses::on_host(*host).table(id));
         tables.collect::<String>() + "role = \"reader\"\n"
@@ -201,14 +205,14 @@ fn a_reader_serves_the_clients_of_etcd_and_is_not_needed() {
 }
 
 #[test]
-fn a_planned_switch_moves_the_votes_and_the_leader_and_back() {
-    let [command] = claimed(PAGE);
+fn planned_switch_moves_votes_and_leader_to_the_other_site_and_back() {
+    let [command] = marked_blocks(PAGE);
     let mut cluster = site_and_copy();
-    assert_eq!(places(&cluster), COPY);
-    let has_ended = AtomicBool::new(false);
+    assert_eq!(placements(&cluster), SITE_AND_COPY_PLACEMENTS);
+    let should_stop = AtomicBool::new(false);
     let write = || {
-        // The limit ends this thread if the other one fails.
-        let writes = (0..2000_u32).take_while(|_| !has_ended.load(Ordering::Relaxed));
+        // The limit of 2000 writes stops this thread if the main thread panics before it sets the flag.
+        let writes = (0..2000_u32).take_while(|_| !should_stop.load(Ordering::Relaxed));
         writes.inspect(|count| _ = call(&cluster, (count % 6) as u8, "kv/put", r#"{"key": "Yg=="}"#)).count()
     };
     let count = std::thread::scope(|scope| {
@@ -217,12 +221,12 @@ fn a_planned_switch_moves_the_votes_and_the_leader_and_back() {
         await_leader(&cluster, &[3, 4, 5]);
         run(&cluster, "member set west=preferred east=reader");
         await_leader(&cluster, &[0, 1, 2]);
-        has_ended.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         writer.join().unwrap()
     });
     assert_eq!(call(&cluster, 3, "kv/range", r#"{"key": "Yg=="}"#)["kvs"][0]["version"], count.to_string());
-    assert_eq!(places(&cluster), COPY);
-    // The old site may go as soon as the command has ended.
+    assert_eq!(placements(&cluster), SITE_AND_COPY_PLACEMENTS);
+    // The old site may be shut down as soon as the command has returned.
     run(&cluster, &command);
     (0..3).for_each(|id| cluster.kill(id));
     assert_eq!(run(&cluster, "incr a"), "2\n");
@@ -230,26 +234,29 @@ fn a_planned_switch_moves_the_votes_and_the_leader_and_back() {
 
 #[test]
 fn readers_take_over_from_a_lost_zone() {
-    let [command] = claimed(PAGE);
+    let [command] = marked_blocks(PAGE);
     let mut cluster = site_and_copy();
     (0..2).for_each(|id| cluster.kill(id));
-    eventually("all miss the leader", || (2..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none())));
-    let position = |id| cluster.status(id).map(|it| (it.commit_index, it.last));
+    eventually("all miss the leader", || {
+        (2..6).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_none()))
+    });
+    let position = |id| cluster.status(id).map(|status| (status.commit_index, status.last));
     if (3..6).all(|id| position(id) <= position(2)) {
         expect(&cluster, "doctor --timeout 2s", 6, "let n2 take over");
     }
     cluster.kill(2);
     eventually("the readers miss the leader", || {
-        (3..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none()))
+        (3..6).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_none()))
     });
     expect(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2\n");
     cluster.kill(3);
     expect(&cluster, "recover takeover n3 --accept-loss --dead wets", 2, "the zones are east, west");
     expect(&cluster, "recover takeover n3 --accept-loss --dead east", 4, "--dead n0,n1,n2");
     let command = command.trim().strip_prefix("ios ").unwrap().replace("/var/lib/ios", "n3");
-    let (code, advice) = code_and_text(cluster.command(&Vec::from_iter(command.split(' '))).current_dir(&cluster.root));
-    assert_eq!(code, 0, "{advice}");
-    // A repeat gives the same advice.
+    let (code, instructions) =
+        code_and_text(cluster.command(&Vec::from_iter(command.split(' '))).current_dir(&cluster.root));
+    assert_eq!(code, 0, "{instructions}");
+    // Repeating the command prints the same instructions.
     expect(&cluster, &command, 0, "--promote --role reader --zone west");
     cluster.start_member(3);
     await_leader(&cluster, &[3]);
@@ -260,13 +267,13 @@ fn readers_take_over_from_a_lost_zone() {
     });
     (4..6).for_each(|id| cluster.kill(id));
     for id in [4, 5, 0] {
-        let reserve = advice.find(&format!("member reserve {id} ")).unwrap();
-        run(&cluster, advice[reserve..].lines().next().unwrap());
+        let reserve = instructions.find(&format!("member reserve {id} ")).unwrap();
+        run(&cluster, instructions[reserve..].lines().next().unwrap());
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        cluster.launch(id, "", &["--join", &survivor]);
-        eventually("it is a member", || listed(&cluster, &["voter", "reader"]).contains(&id));
+        cluster.start_member_with_options(id, "", &["--join", &survivor]);
+        eventually("it is a member", || members_with_role(&cluster, &["voter", "reader"]).contains(&id));
     }
-    assert_eq!(places(&cluster), "0 reader west, 3 voter east, 4 voter east, 5 voter east");
+    assert_eq!(placements(&cluster), "0 reader west, 3 voter east, 4 voter east, 5 voter east");
     cluster.kill(3);
     assert_eq!(run(&cluster, "incr a"), "2\n");
 }
@@ -287,5 +294,5 @@ fn the_disks_of_readers_are_combined_and_restored_in_the_layout_of_the_file() {
         cluster.start_member(id);
     }
     assert_eq!(run(&cluster, "incr a"), "2\n");
-    assert_eq!(places(&cluster), "3 preferred east, 4 reader east, 5 reader east");
+    assert_eq!(placements(&cluster), "3 preferred east, 4 reader east, 5 reader east");
 }

@@ -34,8 +34,8 @@ fn metric(cluster: &Cluster, id: u8, name: &str) -> f64 {
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or_else(|| panic!("{page}"))
 }
 
-/// The peak resident memory of a member. The program's code is not counted, because the code is several times larger in
-/// a debug build than in a release build.
+/// The peak resident memory of a member. The executable's code is not counted, because it is several times larger in a
+/// debug build than in a release build.
 #[cfg(target_os = "linux")]
 pub fn peak_memory(cluster: &Cluster, id: u8) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).as_raw_nonzero())).unwrap();
@@ -109,17 +109,20 @@ fn rejoining_member_fetches_evicted_batches_and_serves_a_long_range_as_json() {
 fn the_limits_of_requests_can_be_raised() {
     let puts: Vec<_> = (0..2000).map(|key| json!({"request_put": put_request(key, 3)})).collect();
     let requests = [("kv/txn", json!({"success": puts})), ("kv/put", put_request(9999, 5 * MIB / 2))];
-    let raised = Cluster::start(3, "[node]\nmax_request_bytes = \"3MiB\"\nmax_txn_ops = 2000\n");
-    let follower = (raised.leader() + 1) % 3;
-    let default = Cluster::start(1, "");
-    default.leader();
-    assert_eq!(call(&default, 0, "kv/txn", &requests[0].1)["code"], 3);
-    assert_eq!(call(&default, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
+    let raised_cluster = Cluster::start(3, "[node]\nmax_request_bytes = \"3MiB\"\nmax_txn_ops = 2000\n");
+    let follower = (raised_cluster.leader() + 1) % 3;
+    let default_cluster = Cluster::start(1, "");
+    default_cluster.leader();
+    assert_eq!(call(&default_cluster, 0, "kv/txn", &requests[0].1)["code"], 3);
+    assert_eq!(call(&default_cluster, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
     for (path, request) in &requests {
-        let response = call(&raised, follower, path, request);
+        let response = call(&raised_cluster, follower, path, request);
         assert!(response["header"].is_object(), "{response}");
     }
-    assert_eq!(call(&raised, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"], requests[1].1["value"]);
+    assert_eq!(
+        call(&raised_cluster, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"],
+        requests[1].1["value"]
+    );
 }
 
 #[test]
@@ -129,34 +132,34 @@ fn large_value_is_exported_and_imported_with_a_raised_limit() {
         cluster.leader();
         cluster
     };
-    let raised = start("[node]\nmax_request_bytes = \"4MiB\"\n");
-    let default = start("");
+    let raised_cluster = start("[node]\nmax_request_bytes = \"4MiB\"\n");
+    let default_cluster = start("");
     let connect = |cluster: &Cluster| {
         iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap()
     };
     let value = "v".repeat(3 * MIB);
-    connect(&raised).put("a", "v".repeat(MIB)).unwrap();
-    connect(&raised).put("b", &value).unwrap();
+    connect(&raised_cluster).put("a", "v".repeat(MIB)).unwrap();
+    connect(&raised_cluster).put("b", &value).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("export").display().to_string();
-    std::fs::write(&file, raised.ios(&["export"])).unwrap();
-    raised.ios(&["delete", "b"]);
-    assert_eq!(raised.ios(&["import", &file]), "2 keys written\n");
-    assert!(raised.ios(&["get", "b"]).trim_end() == value);
-    let (code, text) = crate::fixture::code_and_text(&mut default.command(&["import", &file]));
+    std::fs::write(&file, raised_cluster.ios(&["export"])).unwrap();
+    raised_cluster.ios(&["delete", "b"]);
+    assert_eq!(raised_cluster.ios(&["import", &file]), "2 keys written\n");
+    assert!(raised_cluster.ios(&["get", "b"]).trim_end() == value);
+    let (code, text) = crate::fixture::code_and_text(&mut default_cluster.command(&["import", &file]));
     assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 2097152"), "{text}");
 }
 
 #[test]
 fn import_with_an_oversized_value_writes_nothing() {
-    let default = Cluster::start(1, "");
-    let lowered = Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n");
-    default.leader();
-    lowered.leader();
-    default.ios(&["put", "a", &"v".repeat(1025)]);
+    let default_cluster = Cluster::start(1, "");
+    let lowered_cluster = Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n");
+    default_cluster.leader();
+    lowered_cluster.leader();
+    default_cluster.ios(&["put", "a", &"v".repeat(1025)]);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("export").display().to_string();
-    std::fs::write(&file, default.ios(&["export"])).unwrap();
-    let (code, text) = crate::fixture::code_and_text(&mut lowered.command(&["import", &file]));
+    std::fs::write(&file, default_cluster.ios(&["export"])).unwrap();
+    let (code, text) = crate::fixture::code_and_text(&mut lowered_cluster.command(&["import", &file]));
     assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 1024"), "{text}");
 }

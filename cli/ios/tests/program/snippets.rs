@@ -1,7 +1,7 @@
 //! Runs the fragments of Rust in `docs/recipes/locks.md`, `docs/recipes/watching.md` and
 //! `docs/recipes/rust-client.md`.
 
-use crate::fixture::{Cluster, TIMEOUT, pages::claimed};
+use crate::fixture::{Cluster, TIMEOUT, pages::marked_blocks};
 use iosdb_client::{ClientOptions, Entry, Operation, Store, StoreError, Tls, Transaction};
 use std::{error::Error, time::Duration};
 
@@ -29,10 +29,10 @@ fn lead(store: &Store, schedule: impl Fn() -> String) -> Result<(), StoreError> 
 
 #[test]
 fn election_snippet_runs() {
-    let [fragment] = claimed("docs/recipes/locks.md");
+    let [fragment] = marked_blocks("docs/recipes/locks.md");
     assert_compiled(&fragment);
     let (cluster, store) = one_member();
-    // The loop ends when the key of the leader is gone.
+    // The loop in `lead` exits when the leader's key is deleted.
     lead(&store, || match store.get("plan").unwrap() {
         None => "in time".to_owned(),
         Some(_) => format!("late, after {:?}", store.range("scheduler/").delete()),
@@ -53,7 +53,7 @@ fn follow(store: &Store, mut apply: impl FnMut(Vec<Entry>)) -> Result<(), StoreE
 
 #[test]
 fn watch_snippet_runs() {
-    let [fragment] = claimed("docs/recipes/watching.md");
+    let [fragment] = marked_blocks("docs/recipes/watching.md");
     assert_compiled(&fragment);
     let (mut cluster, store) = one_member();
     store.put("conf/limit", "10").unwrap();
@@ -74,7 +74,7 @@ fn connect([ca, certificate, key]: [&str; 3], address: &str) -> Result<Store, Bo
 
 #[test]
 fn tls_snippet_runs() {
-    let [fragment] = claimed("docs/recipes/rust-client.md");
+    let [fragment] = marked_blocks("docs/recipes/rust-client.md");
     let fragment = fragment.replace(r#""ca.crt", "billing.crt", "billing.key""#, "ca, certificate, key");
     assert_compiled(&fragment.replace(r#""https://10.0.0.1:7200""#, "address"));
     let mut cluster = Cluster::prepare(1, "");

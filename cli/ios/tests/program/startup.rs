@@ -2,7 +2,7 @@
 //! that nobody reads.
 
 use crate::fixture::{
-    Cluster, IOS, Process, TIMEOUT, clean, code_and_text, connect, dev::free_ports, eventually, http::get,
+    Cluster, IOS, Process, TIMEOUT, clean_environment, code_and_text, connect, dev::free_ports, eventually, http::get,
     unique_loopback_address,
 };
 use iosdb_client::driver::query_report;
@@ -27,7 +27,8 @@ fn full_pipe() -> (PipeReader, Stdio) {
     (reader, writer.into())
 }
 
-/// A service manager reports the start before the bootstrap has ended, and the next line of a script runs at once.
+/// A service manager reports a member as started before the cluster has bootstrapped, and a script then runs its next
+/// command immediately. So commands must wait for the bootstrap instead of failing.
 #[test]
 fn commands_wait_for_a_bootstrap_until_their_timeout() {
     let mut cluster = Cluster::prepare(2, "");
@@ -38,7 +39,7 @@ fn commands_wait_for_a_bootstrap_until_their_timeout() {
     let (code, text) = code_and_text(&mut cluster.command(&["member", "ls", "--timeout", "3s"]));
     assert!(code != 0 && text.contains("not bootstrapped yet"), "{code}: {text}");
     cluster.start_member(1);
-    assert_eq!(commands.each_mut().map(|command| command.end().0), [Some(0); 3]);
+    assert_eq!(commands.each_mut().map(|command| command.wait_for_exit().0), [Some(0); 3]);
 }
 
 #[test]
@@ -49,9 +50,9 @@ fn unread_log_output_blocks_neither_a_member_nor_its_shutdown() {
         let mut serve = cluster.command(&["serve", "--log", "trace"]);
         let mut member = Process::start(serve.arg("--data").arg(cluster.data(0)).stderr(stderr));
         assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
-        let (code, took) = member.stop(signal);
+        let (code, elapsed) = member.stop(signal);
         assert_eq!(code, Some(0));
-        assert!(took < TIMEOUT / 2, "{took:?}");
+        assert!(elapsed < TIMEOUT / 2, "{elapsed:?}");
     }
 }
 
@@ -64,7 +65,7 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     let endpoint = cluster.client_address(0).to_string();
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
     let mut load = Command::new(IOS);
-    clean(&mut load);
+    clean_environment(&mut load);
     load.args(["bench", "run", "--clients", "8", "--seconds", "1", "--endpoints", &endpoint]);
     // Runs the load until the logger's 1 MiB buffer overflows. The member logs about 2 KB for each applied index.
     while cluster.status(0).is_none_or(|status| status.applied.0 < 1500) {
@@ -88,14 +89,11 @@ fn log_counts_the_lines_dropped_during_backpressure() {
 #[test]
 fn a_local_cluster_stops_although_its_output_is_not_read() {
     let root = tempfile::tempdir().unwrap();
-    let (_readers, (stdout, stderr)) = {
-        let out = full_pipe();
-        let err = full_pipe();
-        ((out.0, err.0), (out.1, err.1))
-    };
+    let (_stdout_reader, stdout) = full_pipe();
+    let (_stderr_reader, stderr) = full_pipe();
     let port = free_ports();
     let mut dev = Command::new(IOS);
-    clean(&mut dev);
+    clean_environment(&mut dev);
     dev.args(["dev", "-n", "1", "--base-port", &port.to_string(), "--data"]).arg(root.path());
     let mut dev = Process::start(dev.stdout(stdout).stderr(stderr));
     drop(connect((Ipv4Addr::LOCALHOST, port).into()));
@@ -124,7 +122,7 @@ impl SingleMember {
 
     fn serve(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         command.args(["serve", "--id", "0", "--init", "--data"]).arg(self.root.path().join("n0"));
         command.arg("--config").arg(&self.config);
         command.args(arguments).stdin(Stdio::null()).stderr(File::create(self.log_path()).unwrap());
@@ -148,7 +146,7 @@ impl SingleMember {
 
 #[test]
 fn member_whose_peer_address_is_not_available_yet_is_live_but_not_ready() {
-    for (peer, why) in [
+    for (peer, reason) in [
         ("not-yet.invalid:7100", "cannot be resolved yet"),
         // Reserved for documentation, so no machine has this address.
         ("192.0.2.1:7100", "this machine does not have the address yet"),
@@ -160,7 +158,7 @@ fn member_whose_peer_address_is_not_available_yet_is_live_but_not_ready() {
             )
         });
         let mut member = Process::start(&mut single.serve(&[]));
-        single.wait_for(why);
+        single.wait_for(reason);
         assert_eq!(get(single.http, "/livez"), (200, "ok\n".to_owned()));
         let (code, text) = get(single.http, "/readyz");
         assert!(code == 503 && text.contains("opening"), "{code} {text}");
@@ -186,7 +184,7 @@ fn member_warns_about_a_loopback_peer_address() {
     single.wait_for(warning);
     wait_until_serving(single.client);
     let mut doctor = Command::new(IOS);
-    clean(&mut doctor);
+    clean_environment(&mut doctor);
     doctor.args(["doctor", "--timeout", "1s", "--endpoints", &single.client.to_string()]);
     let diagnostics = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
     assert!(diagnostics.contains("a loopback address that their machines cannot reach"), "{diagnostics}");
@@ -232,7 +230,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
     let serve = || {
         let log = root.path().join("log");
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         command.args(["serve", "--init", "--data"]).arg(root.path().join("n0")).current_dir(root.path());
         command.args(["--listen-peer", &format!("{address}:7100"), "--listen-client", &format!("{address}:7200")]);
         let mut member = Process::start(command.stderr(File::create(&log).unwrap()));
@@ -277,7 +275,8 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     assert!(eviction_lines() < 8, "{}", cluster.log(0));
 }
 
-/// Asserts that the client port answers HTTP health probes, and refuses requests of the native protocol at once.
+/// Asserts that the client port responds to HTTP health probes, and immediately rejects requests of the native
+/// protocol.
 fn assert_is_starting(client_address: SocketAddr) {
     assert_eq!((get(client_address, "/livez").0, get(client_address, "/readyz").0), (200, 503));
     assert_eq!(query_report(client_address, Nanos::secs(20)).unwrap_err().to_string(), "the member is still starting");

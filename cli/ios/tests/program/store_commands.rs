@@ -109,7 +109,7 @@ fn old_revisions_are_readable_until_they_are_compacted() {
 }
 
 #[test]
-fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
+fn keys_are_deleted_with_their_lease_and_stay_while_it_is_kept_alive() {
     let cluster = start("");
     let grant = |ttl| cluster.ios(&["lease", "grant", ttl]).trim().to_owned();
     let lease = grant("60s");
@@ -131,66 +131,73 @@ fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
     check(&cluster, &["put", "a", "1", "--lease", &lease], &put_error, 4);
 
     // Two short leases, one of them kept alive.
-    let kept = grant("3s");
-    let abandoned = grant("3s");
-    let mut command = cluster.command(&["lease", "keep", &kept]);
+    let refreshed_lease = grant("3s");
+    let abandoned_lease = grant("3s");
+    let mut command = cluster.command(&["lease", "keep", &refreshed_lease]);
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    cluster.ios(&["put", "kept", "1", "--lease", &kept]);
-    cluster.ios(&["put", "abandoned", "1", "--lease", &abandoned]);
+    cluster.ios(&["put", "kept", "1", "--lease", &refreshed_lease]);
+    cluster.ios(&["put", "abandoned", "1", "--lease", &abandoned_lease]);
     eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "abandoned"]).2 == 3);
     check(&cluster, &["exists", "kept"], "true\n", 0);
-    cluster.ios(&["lease", "revoke", &kept]);
+    cluster.ios(&["lease", "revoke", &refreshed_lease]);
     let output = keeper.wait_with_output().unwrap();
-    let printed = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((printed, output.status.code()), (format!("ios: lease {kept} has ended or never existed\n"), Some(3)));
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(
+        (stderr, output.status.code()),
+        (format!("ios: lease {refreshed_lease} has ended or never existed\n"), Some(3))
+    );
 }
 
 #[test]
 fn export_is_complete_and_imports_into_another_cluster() {
-    let old = start("");
-    let new = start("");
-    let lease = old.ios(&["lease", "grant", "60s"]).trim().to_owned();
+    let old_cluster = start("");
+    let new_cluster = start("");
+    let lease = old_cluster.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let puts = (0..3000).map(|key| format!("put k{key:04} {key}")).collect::<Vec<_>>().join("; ") + "\n";
-    assert_success(&ios_with_stdin(&old, &[], puts.as_bytes()));
-    old.ios(&["put", "k0007", "leased", "--lease", &lease]);
-    old.ios(&["put", "k0009", "leased", "--lease", &lease]);
+    assert_success(&ios_with_stdin(&old_cluster, &[], puts.as_bytes()));
+    old_cluster.ios(&["put", "k0007", "leased", "--lease", &lease]);
+    old_cluster.ios(&["put", "k0009", "leased", "--lease", &lease]);
     // This key is imported in a later request than the other keys of its lease.
-    old.ios(&["put", "k1500", "leased", "--lease", &lease]);
-    let other_lease = old.ios(&["lease", "grant", "70s"]).trim().to_owned();
-    old.ios(&["put", "k0010", "leased", "--lease", &other_lease]);
+    old_cluster.ios(&["put", "k1500", "leased", "--lease", &lease]);
+    let other_lease = old_cluster.ios(&["lease", "grant", "70s"]).trim().to_owned();
+    old_cluster.ios(&["put", "k0010", "leased", "--lease", &other_lease]);
     let bytes: Vec<u8> = (0..=255).collect();
-    assert_success(&ios_with_stdin(&old, &["put", "k\u{1}\"\\", "--file", "-"], &bytes));
-    let file = old.root.path().join("all.jsonl");
-    let exported = old.command(&["export"]).output().unwrap();
+    assert_success(&ios_with_stdin(&old_cluster, &["put", "k\u{1}\"\\", "--file", "-"], &bytes));
+    let file = old_cluster.root.path().join("all.jsonl");
+    let exported = old_cluster.command(&["export"]).output().unwrap();
     assert_success(&exported);
     fs::write(&file, &exported.stdout).unwrap();
     let export_path = file.to_str().unwrap();
 
     // The new cluster gets extra keys that sort before, between and after the exported keys.
     let extra_puts: String = (0..1500).map(|key| format!("put a{key:04} 1; ")).collect();
-    assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
-    check(&new, &["import", export_path], "3001 keys written\n", 0);
-    check(&new, &["count"], "4503\n", 0);
-    let printed = new.ios(&["import", export_path, "--replace", "--all"]);
+    assert_success(&ios_with_stdin(
+        &new_cluster,
+        &[],
+        (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes(),
+    ));
+    check(&new_cluster, &["import", export_path], "3001 keys written\n", 0);
+    check(&new_cluster, &["count"], "4503\n", 0);
+    let printed = new_cluster.ios(&["import", export_path, "--replace", "--all"]);
     assert_eq!(printed, "2997 keys written, 1502 deleted\n", "four keys have live leases by now");
-    let listed = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
-    assert_eq!(listed(&new), listed(&old));
-    assert_eq!(new.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
+    let list_keys = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
+    assert_eq!(list_keys(&new_cluster), list_keys(&old_cluster));
+    assert_eq!(new_cluster.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
     // Revisions continue above those of the old cluster.
     let revision = |cluster: &Cluster| cluster.status(0).unwrap().revision;
-    assert!(revision(&new) > revision(&old));
+    assert!(revision(&new_cluster) > revision(&old_cluster));
     // Keys that shared a lease before the export share one after the import.
-    let leases = new.ios(&["lease", "ls"]);
-    let shown = leases.lines().map(|lease| new.ios(&["lease", "show", lease])).collect::<String>();
-    assert!(shown.contains(" of 60s left\nk0007\nk0009\nk1500\n"), "{shown}");
-    assert!(shown.contains(" of 70s left\nk0010\n"), "{shown}");
+    let leases = new_cluster.ios(&["lease", "ls"]);
+    let lease_details = leases.lines().map(|lease| new_cluster.ios(&["lease", "show", lease])).collect::<String>();
+    assert!(lease_details.contains(" of 60s left\nk0007\nk0009\nk1500\n"), "{lease_details}");
+    assert!(lease_details.contains(" of 70s left\nk0010\n"), "{lease_details}");
 
     // An export of one prefix is imported through a pipe. Keys outside the prefix are kept.
-    let partial_export = old.command(&["export", "k000"]).output().unwrap().stdout;
-    new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
-    let output = ios_with_stdin(&new, &["import", "--replace", "--prefix", "k"], &partial_export);
+    let partial_export = old_cluster.command(&["export", "k000"]).output().unwrap().stdout;
+    new_cluster.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
+    let output = ios_with_stdin(&new_cluster, &["import", "--replace", "--prefix", "k"], &partial_export);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "8 keys written, 1 deleted\n");
-    check(&new, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
+    check(&new_cluster, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
 }
 
 #[test]
@@ -220,24 +227,30 @@ fn largest_value_survives_export_and_import_although_every_byte_is_escaped() {
 fn an_invalid_export_is_rejected_before_anything_is_written() {
     let cluster = start("");
     cluster.ios(&["txn", "put a 1; put b 2; put c 3"]);
-    let valid = cluster.ios(&["export"]);
+    let valid_export = cluster.ios(&["export"]);
     cluster.ios(&["delete", "--all"]);
-    let truncated = valid.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
-    for (export, why) in [
+    let truncated = valid_export.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
+    for (export, reason) in [
         (String::new(), "the file ends after line 0, and is cut off"),
         (truncated, "the file ends after line 3, and is cut off"),
-        (valid.replace("\"keys\":3", "\"keys\":4"), "-:5: there should be 4 keys before this line, but there are 3"),
-        (valid.replace("\"b\"", "\"a\""), "-:3: the key does not sort after the previous line's key"),
-        (valid.replace("\"b\"", "b"), "-:3: expected value at line 1 column 8"),
-        (valid.replace("\"value\":\"3\"", "\"value_hex\":\"3\""), "-:4: value_hex is not hexadecimal"),
-        (valid.replace("\"value\":\"3\"", "\"value_hex\":\"+3\""), "-:4: value_hex is not hexadecimal"),
-        (valid.replace("ios-export-1", "other"), "-:1: the first line of an export must have"),
-        (valid.clone() + &valid, "-:6: the file continues after the end of the export"),
-        (valid.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
+        (
+            valid_export.replace("\"keys\":3", "\"keys\":4"),
+            "-:5: there should be 4 keys before this line, but there are 3",
+        ),
+        (valid_export.replace("\"b\"", "\"a\""), "-:3: the key does not sort after the previous line's key"),
+        (valid_export.replace("\"b\"", "b"), "-:3: expected value at line 1 column 8"),
+        (valid_export.replace("\"value\":\"3\"", "\"value_hex\":\"3\""), "-:4: value_hex is not hexadecimal"),
+        (valid_export.replace("\"value\":\"3\"", "\"value_hex\":\"+3\""), "-:4: value_hex is not hexadecimal"),
+        (valid_export.replace("ios-export-1", "other"), "-:1: the first line of an export must have"),
+        (valid_export.clone() + &valid_export, "-:6: the file continues after the end of the export"),
+        (
+            valid_export.replace("\"revision\":2", "\"revision\":18446744073709551615"),
+            "-:1: a revision can be raised to",
+        ),
     ] {
         let output = ios_with_stdin(&cluster, &["import", "-"], export.as_bytes());
-        let printed = String::from_utf8(output.stderr).unwrap();
-        assert!(printed.starts_with("ios: nothing was written: ") && printed.contains(why), "{printed}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(stderr.starts_with("ios: nothing was written: ") && stderr.contains(reason), "{stderr}");
         assert_eq!(output.status.code(), Some(4));
     }
     check(&cluster, &["count"], "0\n", 0);

@@ -1,7 +1,7 @@
 //! Tests of the features that Linux packages need: notifying systemd of readiness, reading the member id from an
 //! environment variable, and generating man pages.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, code_and_text, http::get};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, code_and_text, http::get};
 use std::{fs, os::unix::net::UnixDatagram, process::Command, time::Duration};
 
 /// Starts n0 alone, with a test socket in place of systemd's notification socket.
@@ -59,7 +59,7 @@ fn the_id_may_come_from_the_environment() {
 fn man_pages_have_the_examples_and_omit_hidden_commands() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     assert_success(&command.arg("manual").arg(directory.path()).output().unwrap());
     let page = |name: &str| fs::read_to_string(directory.path().join(name));
     assert!(page("ios.1").unwrap().contains("\n.SH \"EXIT CODES\"\n.nf\n"));

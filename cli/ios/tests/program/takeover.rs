@@ -1,9 +1,9 @@
-//! The ways back from a lost quorum and from a quarantine, only by the commands that Ios prints. `etcd_program/` has
-//! those for etcd's flags.
+//! Tests the recovery procedures for a lost quorum and for a quarantined member, using only the commands that Ios
+//! prints. `etcd_program/` tests the same procedures for members that are started with etcd's flags.
 
 use crate::{
     conditions::assert_reported,
-    copies::{copy_of, expect, roll_back},
+    copies::{copy_data_directory, expect, roll_back},
     fixture::{
         Cluster, IOS, Shell, eventually,
         http::{get, serves_no_data},
@@ -20,11 +20,13 @@ use std::{fs, path::Path};
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 65536\nsegment_records = 128\n";
 const TAKE_OVER_N2: &str = "recover takeover n2 --accept-loss --dead n0,n1";
 
-/// Three members that all have the key `a`.
+/// Starts three members, and waits until all of them have the key `a`.
 fn start() -> Cluster {
     let cluster = Cluster::start(3, SMALL_JOURNAL);
     cluster.ios(&["put", "a", "1"]);
-    eventually("all have the write", || (0..3).all(|id| cluster.status(id).is_some_and(|it| it.revision.0 == 2)));
+    eventually("all have the write", || {
+        (0..3).all(|id| cluster.status(id).is_some_and(|status| status.revision.0 == 2))
+    });
     cluster
 }
 
@@ -33,11 +35,11 @@ fn stop(cluster: &mut Cluster, id: u8) {
     assert_eq!(cluster.wait(id), Some(0));
 }
 
-/// Runs advice that may start the member `id`. The output goes to its log.
-fn follow(cluster: &Cluster, id: u8, commands: &str) -> Shell {
+/// Runs suggested commands in a shell. They may start the member `id`, so their output is appended to its log.
+fn run_suggested_commands(cluster: &Cluster, id: u8, commands: &str) -> Shell {
     let root = cluster.root.path().display();
-    let programs = Path::new(IOS).parent().unwrap().display();
-    shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={programs}:$PATH; {commands}"))
+    let binary_directory = Path::new(IOS).parent().unwrap().display();
+    shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={binary_directory}:$PATH; {commands}"))
 }
 
 /// The last text in backticks that contains `part`.
@@ -45,45 +47,47 @@ pub fn quoted_command<'a>(log: &'a str, part: &str) -> &'a str {
     log.rsplit('`').skip(1).step_by(2).find(|text| text.contains(part)).unwrap_or_else(|| panic!("{part}: {log}"))
 }
 
-/// Waits for the finding with these words, about a member or the cluster, and returns the commands of its first last
-/// resort.
-fn hint(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
-    let mut found = None;
-    eventually(words, || {
+/// Waits until `ios doctor` reports a diagnostic that contains `text`, about member `id` or, for `None`, about the
+/// cluster. Returns the commands of the first "last resort" of that diagnostic.
+fn last_resort_commands(cluster: &Cluster, id: Option<u8>, text: &str) -> String {
+    let mut matching = None;
+    eventually(text, || {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
         let diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         println!("{diagnostics:?}");
-        found =
-            diagnostics.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
-        found.is_some()
+        matching = diagnostics
+            .into_iter()
+            .find(|diagnostic| diagnostic["node"] == Value::from(id) && diagnostic["what"].to_string().contains(text));
+        matching.is_some()
     });
-    serde_json::from_value::<Vec<String>>(found.unwrap()["last_resorts"][0]["commands"].take()).unwrap().join("\n")
+    serde_json::from_value::<Vec<String>>(matching.unwrap()["last_resorts"][0]["commands"].take()).unwrap().join("\n")
 }
 
 fn await_value(cluster: &Cluster, id: u8, value: &str) {
     eventually(&format!("n{id} serves"), || {
-        cluster
-            .status(id)
-            .is_some_and(|it| it.leader.is_some() && matches!(it.role, ReportedRole::Leader | ReportedRole::Follower))
+        cluster.status(id).is_some_and(|status| {
+            status.leader.is_some() && matches!(status.role, ReportedRole::Leader | ReportedRole::Follower)
+        })
     });
     eventually(&format!("n{id} has {value}"), || get(cluster.http_address(id), "/keys/a") == (200, value.to_owned()));
 }
 
-/// Follows the doctor to a takeover by `survivor`, and the output of that to three members with `value`.
-fn take_over_and_grow(cluster: &mut Cluster, words: &str, survivor: u8, value: &str) {
-    let command = hint(cluster, None, words);
+/// Runs the takeover by `survivor` that `ios doctor` suggests in the diagnostic with `diagnostic_text`. Then follows
+/// the takeover's own instructions to grow back to three members, each of which must have `value` in the key `a`.
+fn take_over_and_grow(cluster: &mut Cluster, diagnostic_text: &str, survivor: u8, value: &str) {
+    let command = last_resort_commands(cluster, None, diagnostic_text);
     assert!(command.contains(&format!("takeover {} ", cluster.data(survivor).display())), "{command}");
-    let _survivor = follow(cluster, survivor, &command);
+    let _survivor = run_suggested_commands(cluster, survivor, &command);
     cluster.wait(survivor);
     await_value(cluster, survivor, value);
-    let printed = cluster.log(survivor);
+    let log = cluster.log(survivor);
     for id in (0..3).filter(|id| *id != survivor) {
-        let mut lines = printed.lines().skip_while(|line| !line.contains(&format!("to bring n{id} back")));
+        let mut lines = log.lines().skip_while(|line| !line.contains(&format!("to bring n{id} back")));
         let endpoint = lines.next().unwrap().split_once("--join ").unwrap().1.trim_end_matches(':');
-        assert!(follow(cluster, id, lines.next().unwrap()).wait_for_success());
+        assert!(run_suggested_commands(cluster, id, lines.next().unwrap()).wait_for_success());
         cluster.kill(id);
         fs::remove_dir_all(cluster.data(id)).unwrap();
-        cluster.launch(id, "", &["--join", endpoint]);
+        cluster.start_member_with_options(id, "", &["--join", endpoint]);
         await_value(cluster, id, value);
     }
     cluster.ios(&["health", "--wait"]);
@@ -91,10 +95,10 @@ fn take_over_and_grow(cluster: &mut Cluster, words: &str, survivor: u8, value: &
 }
 
 #[test]
-fn old_copies_of_a_majority_come_back_by_a_takeover() {
+fn takeover_recovers_a_cluster_whose_majority_was_rolled_back() {
     let mut cluster = start();
     let copies = [0, 1].map(|id| {
-        let copy = copy_of(&mut cluster, id);
+        let copy = copy_data_directory(&mut cluster, id);
         cluster.kill(id);
         cluster.start_member(id);
         (id, copy)
@@ -113,9 +117,9 @@ fn old_copies_of_a_majority_come_back_by_a_takeover() {
 }
 
 #[test]
-fn a_forked_cluster_comes_back_by_a_takeover() {
+fn takeover_recovers_a_forked_cluster() {
     let mut cluster = start();
-    let copy = copy_of(&mut cluster, 2);
+    let copy = copy_data_directory(&mut cluster, 2);
     cluster.kill(1);
     (0..10).for_each(|_| drop(cluster.ios(&["put", "a", "alice"])));
     cluster.kill(2);
@@ -123,7 +127,7 @@ fn a_forked_cluster_comes_back_by_a_takeover() {
     roll_back(&cluster, 2, copy);
     (1..3).for_each(|id| cluster.start_member(id));
     (0..2).for_each(|_| drop(cluster.ios(&["put", "a", "bob"])));
-    // Without a leader, neither side outvotes the other.
+    // Stop both members first, so that there is no leader and neither branch of the fork outvotes the other.
     (1..3).for_each(|id| stop(&mut cluster, id));
     [0, 2].into_iter().for_each(|id| cluster.start_member(id));
     cluster.await_role(2, ReportedRole::Quarantined);
@@ -154,8 +158,8 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
     (0..2).for_each(|id| cluster.start_member(id));
     (0..2).for_each(|id| cluster.await_log(id, "recover resume"));
     assert_reported(&cluster, 2, "foreign-member");
-    let join = hint(&cluster, Some(0), "has taken its cluster over");
-    // Neither silence nor a restart ends the quarantine.
+    let join_commands = last_resort_commands(&cluster, Some(0), "has taken its cluster over");
+    // The quarantine persists while the new cluster is unreachable, and across a restart.
     cluster.kill(2);
     stop(&mut cluster, 1);
     cluster.start_member(1);
@@ -166,17 +170,19 @@ fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
 
     cluster.start_member(2);
     await_value(&cluster, 2, "new");
-    let joined = follow(&cluster, 0, &join);
+    let joined_member = run_suggested_commands(&cluster, 0, &join_commands);
     cluster.wait(0);
     await_value(&cluster, 0, "new");
 
-    // The other choice, with the files that n0 has kept.
-    drop(joined);
+    // The alternative to joining: n0 restores the files that it has moved aside, and the old cluster resumes.
+    drop(joined_member);
     cluster.kill(2);
-    let put_back = format!("cd {} && mv member new && mv old.*/member .", cluster.data(0).display());
-    assert!(shell(&put_back).wait_for_success());
+    let restore_files = format!("cd {} && mv member new && mv old.*/member .", cluster.data(0).display());
+    assert!(shell(&restore_files).wait_for_success());
     for id in 0..2 {
-        assert!(follow(&cluster, id, quoted_command(&cluster.log(id), "recover resume")).wait_for_success());
+        assert!(
+            run_suggested_commands(&cluster, id, quoted_command(&cluster.log(id), "recover resume")).wait_for_success()
+        );
     }
     cluster.start_member(0);
     (0..2).for_each(|id| await_value(&cluster, id, "1"));
@@ -200,7 +206,7 @@ fn in_an_outage_the_doctor_lists_the_takeover_last_and_on_a_line_of_its_own() {
 }
 
 #[test]
-fn a_sealed_disk_takes_over() {
+fn takeover_works_with_a_sealed_disk() {
     let mut cluster = start();
     (0..3).for_each(|id| stop(&mut cluster, id));
     expect(&cluster, "recover seal n2", 0, "is sealed");
@@ -215,11 +221,12 @@ fn a_sealed_disk_takes_over() {
 fn wiped_member_cannot_rejoin_with_its_old_id() {
     let mut cluster = start();
     let (wiped, leader) = lose_follower(&mut cluster);
-    cluster.launch(wiped, "", &["--init"]);
+    cluster.start_member_with_options(wiped, "", &["--init"]);
     cluster.await_role(wiped, ReportedRole::Quarantined);
     cluster.await_log(wiped, " --replace");
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
-    let replacement = follow(&cluster, wiped, &hint(&cluster, Some(wiped), "it began empty"));
+    let replacement =
+        run_suggested_commands(&cluster, wiped, &last_resort_commands(&cluster, Some(wiped), "it began empty"));
     cluster.wait(wiped);
     await_value(&cluster, wiped, "1");
     drop(replacement);

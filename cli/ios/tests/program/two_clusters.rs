@@ -1,7 +1,7 @@
 //! A foreign cluster listens at the address of a dead member of our cluster. No client may confuse the two clusters,
 //! even while a second member of ours is down.
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, eventually};
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Nanos,
@@ -29,7 +29,8 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
     ours.leader();
     ours.ios(&["put", "whose", "ours"]);
     ours.kill(0);
-    // At the same peer address, our cluster could displace it.
+    // The foreign member gets a different peer address. At n0's peer address, our members would connect to it, and it
+    // could yield to our older cluster.
     let peer = format!("{}:7101", ours.addresses[0]);
     let client = ours.client_address(0);
     let config = |_: &[_]| format!("[[member]]\nid = 0\npeer = \"{peer}\"\nclient = \"{client}\"\n");
@@ -42,7 +43,7 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
 /// A command that runs `ios` with the endpoints of our three members.
 fn command(ours: &Cluster, arguments: &[&str], timeout: &str) -> Command {
     let mut command = Command::new(IOS);
-    clean(&mut command);
+    clean_environment(&mut command);
     command.args(arguments).args(["--timeout", timeout, "--endpoints", &ours.client_addresses().join(",")]);
     command
 }
@@ -63,7 +64,7 @@ impl Drop for StopOnDrop<'_> {
 /// Writes values and reads each back, until `stop` is set and at least [`OPERATIONS`] operations are done.
 fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &AtomicBool) {
     let mut client = Driver::new(addresses, ClientOptions::default().into()).unwrap();
-    let mut ask = |access, operation: Operation<'_>| {
+    let mut execute = |access, operation: Operation<'_>| {
         let outcome = client.call(access, encode(&[operation]).unwrap(), Nanos::secs(20)).unwrap();
         let Outcome::Done { reply, .. } = outcome else { panic!("{outcome:?}") };
         completed.fetch_add(1, Ordering::AcqRel);
@@ -71,8 +72,8 @@ fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &Atomi
     };
     while completed.load(Ordering::Acquire) < OPERATIONS || !stop.load(Ordering::Acquire) {
         let value = completed.load(Ordering::Acquire).to_string();
-        ask(Access::Write, Operation::put(b"one", value.as_bytes()));
-        let reply = ask(Access::Read, Operation::get(b"one"));
+        execute(Access::Write, Operation::put(b"one", value.as_bytes()));
+        let reply = execute(Access::Read, Operation::get(b"one"));
         let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
         let [StoreReply::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
         let is_read_back = found.first().is_some_and(|pair| pair.value == value.as_bytes());
@@ -96,7 +97,7 @@ fn no_client_mixes_two_clusters() {
             assert_success(&command(&ours, &["put", &key, &value], "20s").output().unwrap());
             let victim = 1 + (run / FAULT_CYCLE % 2) as u8;
             if run % FAULT_CYCLE == 1 {
-                // Now only the foreign cluster and one member of our cluster answer.
+                // Now only the foreign cluster and one member of our cluster respond.
                 ours.signal(victim, Signal::STOP);
                 let output = command(&ours, &["get", &key], "300ms").output().unwrap();
                 assert!(!output.status.success() && output.status.code() != Some(3), "{output:?}");
@@ -144,7 +145,7 @@ fn client_reports_a_foreign_cluster() {
     // A client that is given only the foreign cluster's endpoint uses that cluster.
     let foreign_endpoint = foreign.client_address(0).to_string();
     let mut get = Command::new(IOS);
-    clean(&mut get);
+    clean_environment(&mut get);
     let output = get.args(["get", "whose", "--endpoints", &foreign_endpoint]).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }

@@ -1,7 +1,7 @@
 //! `ios undo`, `ios revert` and `ios lock ls` against real members, and their HTTP equivalents.
 
 use crate::fixture::{
-    Cluster, IOS, clean, code_and_text,
+    Cluster, IOS, clean_environment, code_and_text,
     http::send_request,
     undo::{delete_and_undo_with_a_failover, fill},
 };
@@ -15,11 +15,11 @@ fn cluster_after(lines: &[&str]) -> Cluster {
     cluster
 }
 
-/// Runs `ios` with the arguments in `line`. Checks its exit code, and that its output contains `part`.
+/// Runs `ios` with the arguments in `line`. Checks its exit code, and that its output contains `expected_text`.
 #[track_caller]
-fn check(cluster: &Cluster, line: &str, expected_code: i32, part: &str) {
+fn check(cluster: &Cluster, line: &str, expected_code: i32, expected_text: &str) {
     let (code, text) = code_and_text(cluster.command(&line.split(' ').collect::<Vec<_>>()).env("IOS_TIMEOUT", "15s"));
-    assert!(code == expected_code && text.contains(part), "{line}: {code}, {text}");
+    assert!(code == expected_code && text.contains(expected_text), "{line}: {code}, {text}");
 }
 
 fn post(cluster: &Cluster, path: &str, body: Value) -> Value {
@@ -42,7 +42,7 @@ fn undo_restores_large_values_despite_a_failover_and_a_compaction() {
 #[test]
 fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
     let cluster = cluster_after(&["put a 1; put b 1", "put a 2; put b 2"]);
-    for (line, code, part) in [
+    for (line, code, expected_text) in [
         ("undo 3", 4, "add --yes"),
         ("undo 3 --dry-run --yes --json", 0, r#"{"action":"restore","key":"a","value":"1"}"#),
         ("delete a --dry-run", 0, "a\n"),
@@ -60,7 +60,7 @@ fn nothing_is_written_without_confirmation_and_errors_suggest_a_fix() {
         ("undo 3", 4, "before revision 4 are compacted"),
         ("ls", 0, "a, 1\nb, 2\n"),
     ] {
-        check(&cluster, line, code, part);
+        check(&cluster, line, code, expected_text);
     }
 }
 
@@ -77,10 +77,13 @@ fn http_revert_keeps_writes_made_after_its_preview() {
     let preview = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "dry_run": true}));
     assert_eq!([&preview["restored"], &preview["deleted"], &preview["last_revision"]], ["2", "1", "3"]);
     cluster.ios(&["put", "k2", "new"]);
-    let done = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "last_revision": 3}));
-    assert_eq!([&done["restored"], &done["steps"][1]["action"], &done["revision"]], ["1", "conflict", "5"]);
-    let rest = post(&cluster, "ios/undo", json!({"revision": 3, "cursor": "eQ=="}));
-    assert!(rest["restored"] == "1" && rest["conflicts"].is_null(), "{rest}");
+    let revert_response = post(&cluster, "ios/revert", json!({"prefix": "aw==", "to_revision": 2, "last_revision": 3}));
+    assert_eq!(
+        [&revert_response["restored"], &revert_response["steps"][1]["action"], &revert_response["revision"]],
+        ["1", "conflict", "5"]
+    );
+    let undo_response = post(&cluster, "ios/undo", json!({"revision": 3, "cursor": "eQ=="}));
+    assert!(undo_response["restored"] == "1" && undo_response["conflicts"].is_null(), "{undo_response}");
     for path in ["ios/undo", "ios/revert"] {
         assert_eq!(post(&cluster, path, json!({}))["code"], 3);
     }
@@ -96,7 +99,7 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
     for (key, lease) in [("a/2", "2"), ("s/3-of-2", "3"), ("s/2-of-2", "2"), ("s/1-of-2", "1"), ("data/1", "3")] {
         cluster.ios(&["put", key, "", "--lease", lease]);
     }
-    let listed = cluster.ios(&["lock", "ls", "-o", "simple"]);
+    let listing = cluster.ios(&["lock", "ls", "-o", "simple"]);
     let cells = |row: &str| [0, 1, 2, 6, 8, 10].map(|column| row.split(", ").nth(column).unwrap()).join(" ");
     let expected = [
         "a lock waits scheduler 4 ",
@@ -106,7 +109,7 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
         "s semaphore(2) holds scheduler 6 ",
         "s semaphore(2) waits scheduler 7 ",
     ];
-    assert_eq!(listed.lines().map(cells).collect::<Vec<_>>(), expected);
+    assert_eq!(listing.lines().map(cells).collect::<Vec<_>>(), expected);
     let lock = &post(&cluster, "ios/locks", json!({"prefix": "cw=="}))["locks"][0];
     assert_eq!([&lock["holders"][0]["lease"], &lock["waiters"][0]["token"], &lock["waiter_count"]], ["3", "7", "1"]);
     let page = post(&cluster, "ios/leases", json!({"cursor": 2, "limit": 1}));
@@ -116,19 +119,19 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
     check(&cluster, "revert --all --to 1 --with-leases --yes", 3, "0 restored, 1 deleted, 6 left alone");
     // With a command after `--`, `ls` is the name of a lock.
     let mut named_ls = std::process::Command::new(IOS);
-    clean(&mut named_ls);
+    clean_environment(&mut named_ls);
     named_ls.env("IOS_CONFIG", cluster.config()).args(["lock", "ls", "--", "echo", "held"]);
     assert_eq!(code_and_text(&mut named_ls), (0, "held\n".to_owned()));
 }
 
 #[test]
-fn an_operation_of_several_revisions_is_one_row_and_is_undone_whole() {
+fn operation_of_several_revisions_is_one_row_and_is_undone_as_a_whole() {
     let cluster = cluster_after(&[]);
     fill(&cluster, "a/", 2000);
     fill(&cluster, "b/", 1500);
     let file = cluster.config().with_file_name("export");
     std::fs::write(&file, cluster.ios(&["export", "b/"])).unwrap();
-    for (line, code, part) in [
+    for (line, code, expected_text) in [
         ("delete --prefix a/", 0, "9..10"),
         ("delete --prefix b/", 0, "11..12"),
         ("history --limit 1", 0, "delete  b/...  (1500 keys)\n"),
@@ -144,7 +147,7 @@ fn an_operation_of_several_revisions_is_one_row_and_is_undone_whole() {
         ("compact 12", 0, "OK"),
         ("undo 11 --yes", 3, "only a part of the operation"),
     ] {
-        check(&cluster, line, code, part);
+        check(&cluster, line, code, expected_text);
     }
 }
 

@@ -15,7 +15,7 @@ fn delete_data(cluster: &Cluster, id: u8) {
 }
 
 #[test]
-fn members_that_all_lost_their_directories_answer_reads_and_reject_writes() {
+fn members_that_all_lost_their_directories_serve_reads_and_reject_writes() {
     for size in [1, 3] {
         let cluster = Cluster::start(size, "");
         cluster.ios(&["put", "kept", "1"]);
@@ -25,9 +25,9 @@ fn members_that_all_lost_their_directories_answer_reads_and_reject_writes() {
         let read_kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
         assert_eq!(read_kept(), "1\n");
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);
-        let refused = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
-        let printed = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && (size == 3 || printed.contains("disk is full, gone")), "{printed}");
+        let failed_put = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
+        let stderr = String::from_utf8_lossy(&failed_put.stderr);
+        assert!(!failed_put.status.success() && (size == 3 || stderr.contains("disk is full, gone")), "{stderr}");
         let diagnostics = doctor(&cluster);
         assert!(
             diagnostics.contains("its data directory is gone") && diagnostics.contains("do not stop it"),

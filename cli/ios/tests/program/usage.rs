@@ -3,7 +3,7 @@
 use crate::fixture::{
     Cluster, Process, TIMEOUT, code_and_text, connect, eventually,
     http::send_request,
-    usage::{all_pages, filled, has_row, post},
+    usage::{all_pages, has_row, post, start_cluster_with_keys},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use expect_test::expect;
@@ -21,8 +21,8 @@ use std::{
     io::{BufRead, BufReader, Write},
 };
 
-/// Runs a command and parses its JSON output.
-/// The exit code is ignored, because on a busy machine a member may answer too late, which makes the code non-zero.
+/// Runs a command and parses its JSON output. The exit code is ignored, because on a busy machine a member may respond
+/// too late, which makes the code non-zero.
 fn ios_json(cluster: &Cluster, command: &str) -> Value {
     serde_json::from_slice(&cluster.command(&[command, "--json", "--timeout=20s"]).output().unwrap().stdout).unwrap()
 }
@@ -76,23 +76,23 @@ fn clients_lists_sessions_and_how_far_each_watch_is_behind() {
     let cluster = Cluster::start(2, "[node]\nthreads = 2\n");
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     (0..7).for_each(|_| _ = store.put("k", "v").unwrap());
-    let mut stuck = connect(cluster.client_address(0));
-    let mut caught_up = connect(cluster.etcd_address(1));
+    let mut stalled_watcher = connect(cluster.client_address(0));
+    let mut current_watcher = connect(cluster.etcd_address(1));
     let payload = Watch { stale: true, ..Watch::new(Keys::One(b"k")) }.to_bytes();
     let watch = ClientRequest::new(1, Body::Watch { from: Revision(2), credit: 0, payload });
-    stuck.write_all(&Encoder::default().encode(&watch).unwrap().concat()).unwrap();
+    stalled_watcher.write_all(&Encoder::default().encode(&watch).unwrap().concat()).unwrap();
     let body = r#"{"create_request": {"key": "YQ==", "range_end": "eg==", "start_revision": 1}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: cache";
-    write!(caught_up, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    let address = stuck.local_addr().unwrap().to_string();
+    write!(current_watcher, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let address = stalled_watcher.local_addr().unwrap().to_string();
     eventually("all are listed", || {
-        let all = ios_json(&cluster, "clients");
-        has_row(&all["watches"], json!({"member": "n0", "address": address, "key": "k", "behind": 7}))
-            && has_row(&all["watches"], json!({"member": "n1", "key": "a", "is_range": true, "behind": 0}))
-            && has_row(&all["connections"], json!({"program": "cache", "protocol": "http", "watches": 1}))
-            && all["connections"].as_array().unwrap().iter().any(|it| it["sessions"][0].is_string())
+        let clients = ios_json(&cluster, "clients");
+        has_row(&clients["watches"], json!({"member": "n0", "address": address, "key": "k", "behind": 7}))
+            && has_row(&clients["watches"], json!({"member": "n1", "key": "a", "is_range": true, "behind": 0}))
+            && has_row(&clients["connections"], json!({"program": "cache", "protocol": "http", "watches": 1}))
+            && clients["connections"].as_array().unwrap().iter().any(|connection| connection["sessions"][0].is_string())
     });
-    drop(stuck);
+    drop(stalled_watcher);
     eventually("one watch is left", || post(&cluster, "/v3/ios/clients", &json!({}))["watch_count"] == "1");
 }
 
@@ -136,7 +136,7 @@ fn du_and_the_key_tree_add_up_keys_and_history() {
 
 #[test]
 fn du_of_long_keys_takes_several_pages() {
-    let cluster = filled(4000, &"p".repeat(1000));
+    let cluster = start_cluster_with_keys(4000, &"p".repeat(1000));
     assert_eq!(post(&cluster, "/v3/ios/du", &json!({}))["more"], true);
     assert!(has_row(&ios_json(&cluster, "du")["prefixes"], json!({"prefix": "pods/", "keys": 4000, "changes": 4000})));
 }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-/// A running `ios watch`. Dropping it ends the process.
+/// A running `ios watch`. Dropping it kills the process.
 struct WatchProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -129,16 +129,16 @@ fn watching_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watcher = None;
-    let (handshake, _) = include_str!("../../../../docs/recipes/watching.md").split_once("\n## ").unwrap();
-    for (command, answer) in transcript(handshake) {
-        let words: Vec<&str> = command.split(' ').skip(1).collect();
-        match words[0] {
-            "watch" => watcher = Some((WatchProcess::start(&cluster, &words[1..]), answer)),
-            _ => assert_eq!(cluster.ios(&words), answer, "{command}"),
+    let (introduction, _) = include_str!("../../../../docs/recipes/watching.md").split_once("\n## ").unwrap();
+    for (command, expected_output) in transcript(introduction) {
+        let arguments: Vec<&str> = command.split(' ').skip(1).collect();
+        match arguments[0] {
+            "watch" => watcher = Some((WatchProcess::start(&cluster, &arguments[1..]), expected_output)),
+            _ => assert_eq!(cluster.ios(&arguments), expected_output, "{command}"),
         }
     }
-    let (mut watcher, printed) = watcher.expect("the page shows a watch");
-    printed.lines().for_each(|line| assert_eq!(watcher.line(), line));
+    let (mut watcher, expected_events) = watcher.expect("the page shows a watch");
+    expected_events.lines().for_each(|line| assert_eq!(watcher.line(), line));
 }
 
 #[test]

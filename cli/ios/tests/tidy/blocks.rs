@@ -10,23 +10,22 @@ const DATA_LANGUAGES: [&str; 5] = ["text", "toml", "ini", "yaml", "json"];
 /// Things that a block may need, but that the test machines lack.
 const NEEDS: [&str; 3] = ["systemd", "a kubelet", "the internet"];
 
-/// Checks each code block that holds a command or a program. A test *claims* a block if the comment above the block
-/// names the test that runs it. Each block must be claimed, unless the test machines cannot run it. So the line above
-/// the block must be one of these comments:
+/// Checks each code block that holds a command or a program. Each such block must be run by a test, unless the test
+/// machines cannot run it. So the line above the block must be one of these marker comments:
 /// - `<!-- test: NAME -->`, where NAME is the path of a script, or a test function whose file mentions the page;
 /// - `<!-- needs: WHAT -->`, where WHAT is one of [`NEEDS`].
-pub fn claimed_blocks(tree: &Tree) -> Vec<String> {
+pub fn marked_blocks(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     let tests = tests(tree);
     let is_test_of = |test: &str, page: &str| tests.iter().any(|(name, file)| *name == test && file.contains(page));
     for (page, text) in tree.files_with_suffix(".md") {
-        for (number, above) in command_blocks(text) {
-            let claim = above.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->")?.split_once(": "));
-            let problem = match claim {
+        for (number, line_above) in command_blocks(text) {
+            let marker = line_above.strip_prefix("<!-- ").and_then(|rest| rest.strip_suffix(" -->")?.split_once(": "));
+            let problem = match marker {
                 Some(("test", test)) if tree.files.contains_key(test) || is_test_of(test, page) => continue,
                 Some(("test", test)) => format!("{test} is neither a script, nor a test whose file names this page"),
-                Some(("needs", what)) if NEEDS.contains(&what) => continue,
-                Some(("needs", what)) => format!("needs {what}, which is none of {NEEDS:?}"),
+                Some(("needs", requirement)) if NEEDS.contains(&requirement) => continue,
+                Some(("needs", requirement)) => format!("needs {requirement}, which is none of {NEEDS:?}"),
                 _ => "no test claims this block; see \"Pages\" in CONTRIBUTING.md".to_owned(),
             };
             problems.push(format!("{page}:{number}: {problem}"));
@@ -64,9 +63,10 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
     let pages = tree.files_with_suffix(".md").filter(|(page, _)| *page != "CHANGELOG.md");
     let mut problems = Vec::new();
     for (page, text) in pages {
-        for command in backticked(text).filter(|span| span.starts_with("ios ")) {
+        for command in backticked(text).filter(|code| code.starts_with("ios ")) {
             let unknown = unknown_token(reference, command);
-            problems.extend(unknown.map(|word| format!("{page}: mentions `{command}`, but {REFERENCE} lacks {word}")));
+            problems
+                .extend(unknown.map(|token| format!("{page}: mentions `{command}`, but {REFERENCE} lacks {token}")));
         }
     }
     problems
@@ -75,20 +75,23 @@ pub fn mentioned_commands(tree: &Tree) -> Vec<String> {
 /// The first subcommand or long option in `command` that the text of the reference page does not list.
 fn unknown_token<'a>(reference: &str, command: &'a str) -> Option<&'a str> {
     let section = |heading: &str| reference.split_once(&format!("# {heading}\n"))?.1.split("\n#").next();
-    let words = command.split_whitespace().skip(1).take_while(|word| !["--", "|"].contains(word));
+    let arguments = command.split_whitespace().skip(1).take_while(|argument| !["--", "|"].contains(argument));
     let mut path = "ios".to_owned();
     let mut own_section = "";
-    for word in words.clone().take_while(|word| word.starts_with(char::is_lowercase)) {
-        path = format!("{path} {word}");
+    for argument in arguments.clone().take_while(|argument| argument.starts_with(char::is_lowercase)) {
+        path = format!("{path} {argument}");
         match section(&path) {
             Some(text) => own_section = text,
-            None if own_section.is_empty() || own_section.contains("<COMMAND>\n") => return Some(word),
+            None if own_section.is_empty() || own_section.contains("<COMMAND>\n") => return Some(argument),
             None => break,
         }
     }
-    let listed = format!("{own_section}{} --help --version", section("Global options").unwrap_or_default());
-    let is_listed =
-        |option| listed.split(|letter: char| !letter.is_alphanumeric() && letter != '-').any(|it| it == option);
-    let mut options = words.filter_map(|word| word.trim_matches(['[', ']']).split('=').next());
-    options.find(|word| word.starts_with("--") && !is_listed(*word))
+    let listed_options = format!("{own_section}{} --help --version", section("Global options").unwrap_or_default());
+    let is_listed = |option| {
+        listed_options
+            .split(|letter: char| !letter.is_alphanumeric() && letter != '-')
+            .any(|listed_option| listed_option == option)
+    };
+    let mut options = arguments.filter_map(|argument| argument.trim_matches(['[', ']']).split('=').next());
+    options.find(|argument| argument.starts_with("--") && !is_listed(*argument))
 }

@@ -1,4 +1,4 @@
-//! The rule that the top-level modules of a crate have no import cycle, and neither have the files of the replica.
+//! Checks that there is no import cycle among the top-level modules of a crate, or among the files of the replica.
 
 use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -118,6 +118,7 @@ fn absolute_path<'a>(module: &[&'a str], path: &[&'a str]) -> Vec<&'a str> {
     absolute
 }
 
+/// The imports between the top-level modules of the crate in `src_dir`. `root_text` is the text of its root file.
 fn imports<'a>(tree: &'a Tree, src_dir: &str, root_text: &'a str) -> Imports<'a> {
     let top_module = |file: &'a str| file.split(['/', '.']).next().expect("a split has a first part");
     let files = tree.files_with_suffix(".rs").filter_map(|(path, text)| Some((path.strip_prefix(src_dir)?, text)));

@@ -1,4 +1,4 @@
-//! The rules for the directory tree, which ARCHITECTURE.md draws.
+//! The rules for the directory tree that ARCHITECTURE.md describes.
 
 use crate::{
     pages::{directory_of, resolve},

@@ -1,4 +1,5 @@
-//! `core/node/src/paxos/` stays beside its proof, and apart from policy.
+//! Checks that `core/node/src/paxos/` matches the proved model, and that it contains no policy, such as timeouts,
+//! options or limits.
 
 use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +8,7 @@ const MODEL: &str = include_str!("../../../../sim/proof/protocol.model");
 const PAGE: &str = "core/node/src/paxos/mod.rs";
 const GUARDS_PAGE: &str = "docs/internals/guards.md";
 
+/// The names in backticks in a table cell.
 fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
@@ -21,7 +23,9 @@ fn problems(tree: &Tree, page: &str, model: &str) -> Vec<String> {
         let [_, actions, file, functions, _] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("a row has three cells: {row}");
         };
-        problems.extend(names(actions).filter(|it| !unlisted.remove(it)).map(|it| format!("{it} is no action")));
+        problems.extend(
+            names(actions).filter(|action| !unlisted.remove(action)).map(|action| format!("{action} is no action")),
+        );
         if file != "the environment" {
             let code = tree.files.get(&format!("core/node/src/{}", file.trim_matches('`'))).map_or("", String::as_str);
             let functions = names(if functions.contains('`') { functions } else { actions });
@@ -68,9 +72,9 @@ fn function<'a>(code: &'a str, name: &str) -> Option<&'a str> {
     Some(text.split_once(&format!("\n{indentation}}}"))?.0)
 }
 
-/// Whether a row's `place` has the type, the assertion or the function that the row claims.
-fn is_enforced_at(tree: &Tree, guard: &str, kind: &str, place: &str) -> bool {
-    let [file, item] = names(place).collect::<Vec<_>>()[..] else { return false };
+/// Whether the type, assertion or function that a row names in `location` exists and fits the row's `kind`.
+fn is_enforced_at(tree: &Tree, guard: &str, kind: &str, location: &str) -> bool {
+    let [file, item] = names(location).collect::<Vec<_>>()[..] else { return false };
     let Some(code) = tree.files.get(&format!("core/node/src/{file}")) else { return false };
     let guard_name = guard.rsplit('.').next().unwrap_or(guard);
     // The message of an assertion lists the names of its guards before a colon.
@@ -91,7 +95,7 @@ fn guard_problems(tree: &Tree, page: &str, model: &str) -> Vec<String> {
     let mut problems = Vec::new();
     let rows = page.lines().skip_while(|line| !line.starts_with("| guard |")).skip(2);
     for row in rows.take_while(|line| line.starts_with('|')) {
-        let [_, guard, kind, place, explanation, _] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+        let [_, guard, kind, location, explanation, _] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("a row has four cells: {row}");
         };
         let guard = guard.trim_matches('`');
@@ -101,8 +105,8 @@ fn guard_problems(tree: &Tree, page: &str, model: &str) -> Vec<String> {
         if explanation.is_empty() {
             problems.push(format!("{guard} has no explanation"));
         }
-        if kind != "not checkable" && !is_enforced_at(tree, guard, kind, place) {
-            problems.push(format!("{guard}: there is no such {kind} at {place}"));
+        if kind != "not checkable" && !is_enforced_at(tree, guard, kind, location) {
+            problems.push(format!("{guard}: there is no such {kind} at {location}"));
         }
         *counts.entry(kind).or_insert(0) += 1;
     }
@@ -132,7 +136,7 @@ fn each_guard_of_the_model_is_enforced_or_listed_as_not_checkable() {
 }
 
 #[test]
-fn paxos_knows_no_time_and_no_options() {
+fn paxos_does_not_depend_on_time_or_options() {
     let tree = Tree::of_this_workspace();
     let files =
         tree.files.iter().filter(|(path, _)| path.starts_with("core/node/src/paxos/") && !path.contains("tests"));

@@ -73,7 +73,7 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The pieces of `text` that are enclosed in backticks.
+/// The parts of `text` that are enclosed in backticks.
 pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }

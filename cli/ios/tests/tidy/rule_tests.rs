@@ -157,7 +157,7 @@ fn every_rule_fires() {
         (pages::referenced_files, "docs/a.md", "see `core/gone/`\n", "mentions core/gone/"),
         (pages::anchors, "docs/a.md", "[b](../README.md#a-b-c) [d](SUMMARY.md#d)\n", "a.md: links to #d, which"),
         (pages::listed_pages, "docs/a.md", "# A\n", "does not list docs/a.md"),
-        (blocks::claimed_blocks, "a.md", "A\n\n  ```\n  ls\n  ```\n", "a.md:3: no test claims"),
+        (blocks::marked_blocks, "a.md", "A\n\n  ```\n  ls\n  ```\n", "a.md:3: no test claims"),
         (blocks::mentioned_commands, "a.md", "Run `ios gone`.\n", "a.md: mentions `ios gone`"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/node/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
@@ -203,12 +203,12 @@ fn every_rule_fires() {
     }
 }
 
-/// A *claim* is the HTML comment above a code block that names the test which runs the block, or says what the block
+/// A *marker* is the HTML comment above a code block that names the test which runs the block, or says what the block
 /// needs in order to run.
 #[test]
-fn a_block_needs_a_valid_claim() {
-    let block = |claim: &str| format!("<!-- {claim} -->\n```text\n$ ls\n```\n");
-    let problems = |text: String| check(blocks::claimed_blocks, "docs/a.md", &text);
+fn code_block_needs_a_valid_marker() {
+    let block = |marker: &str| format!("<!-- {marker} -->\n```text\n$ ls\n```\n");
+    let problems = |text: String| check(blocks::marked_blocks, "docs/a.md", &text);
     assert!(problems(block("a remark")).contains("no test claims"));
     assert!(problems(block("needs: time")).contains("which is none of"));
     assert!(problems(block("test: gone")).contains("gone is neither"));
@@ -226,8 +226,8 @@ fn a_mentioned_command_needs_its_subcommand_and_its_options() {
         blocks::mentioned_commands(&tree).concat()
     };
     assert_eq!(problems("ios a b key --to-do=1 [--json] -- program --other"), "");
-    for (command, word) in [("ios a c", "c"), ("ios a b --to", "--to"), ("ios a b --d", "--d")] {
-        assert!(problems(command).ends_with(&format!("lacks {word}")), "{command}");
+    for (command, token) in [("ios a c", "c"), ("ios a b --to", "--to"), ("ios a b --d", "--d")] {
+        assert!(problems(command).ends_with(&format!("lacks {token}")), "{command}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! The rules for code. Each rule returns one sentence for each violation.
 
 use crate::{
-    blocks::{claimed_blocks, mentioned_commands},
+    blocks::{marked_blocks, mentioned_commands},
     cycles::import_cycles,
     faults::prototype_faults,
     guarantees::checked_guarantees,
@@ -37,7 +37,7 @@ pub const ALL: [Rule; 29] = [
     referenced_files,
     anchors,
     listed_pages,
-    claimed_blocks,
+    marked_blocks,
     mentioned_commands,
     recipes,
     scenarios,
@@ -190,13 +190,14 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The libraries and the program `ios` start processes only through `iosdb_net::child`, which removes secrets.
+/// The libraries and the binary `ios` start processes only through `iosdb_net::child`, which removes secrets from their
+/// environment.
 pub fn child_processes(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".rs") {
-        let is_shipped =
+        let is_production_code =
             ["core/gateway/", "runtime/", "cli/ios/src/", "cli/harness/"].iter().any(|prefix| path.starts_with(prefix));
-        if !is_shipped || path.contains("/tests") || path.ends_with("runtime/net/src/child.rs") {
+        if !is_production_code || path.contains("/tests") || path.ends_with("runtime/net/src/child.rs") {
             continue;
         }
         for (line, number) in text.lines().zip(1..) {
@@ -214,13 +215,13 @@ pub fn child_processes(tree: &Tree) -> Vec<String> {
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
-    // An example stands for the crate of a user.
+    // These examples may have their own configuration, because they model a user's crate outside the workspace.
     let nested = nested.filter(|path| !path.starts_with("examples/bank/") && !path.starts_with("examples/queue/"));
     nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
 /// Every workspace member takes lints, dependencies and the minimum Rust version from the workspace. Only libraries and
-/// the program `ios` are published, each with a description.
+/// the binary `ios` are published, each with a description.
 pub fn manifests(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, manifest) in members(tree) {
@@ -267,7 +268,7 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     for (name, manifest) in &members {
         let mut used: BTreeSet<String> =
             dependencies(manifest).map(|(used, _)| used).filter(|used| names.contains(used.as_str())).collect();
-        // The core's tests may depend on the store. Cargo refuses such a cycle for anything but tests.
+        // The core's tests may depend on the store. Cargo rejects such a cycle for anything but tests.
         if name == "iosdb-core" {
             used.remove("iosdb-store");
         }
@@ -279,19 +280,21 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
             }
         }
         let implied: BTreeSet<&str> = direct(name).into_iter().flat_map(direct).collect();
-        let to_draw: Vec<&str> = direct(name).difference(&implied).copied().collect();
-        expected.push(format!("{name} -> {}", to_draw.join(" ")).trim_end().to_string());
+        let to_document: Vec<&str> = direct(name).difference(&implied).copied().collect();
+        expected.push(format!("{name} -> {}", to_document.join(" ")).trim_end().to_string());
     }
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
-    let drawn: BTreeSet<String> = page
+    let documented: BTreeSet<String> = page
         .lines()
         .filter(|line| line.split_once(" ->").is_some_and(|(from, _)| names.contains(from.trim())))
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect();
     let expected: BTreeSet<String> = expected.into_iter().collect();
-    problems.extend(expected.difference(&drawn).map(|arrow| format!("ARCHITECTURE.md lacks the dependency `{arrow}`")));
     problems.extend(
-        drawn
+        expected.difference(&documented).map(|arrow| format!("ARCHITECTURE.md lacks the dependency `{arrow}`")),
+    );
+    problems.extend(
+        documented
             .difference(&expected)
             .map(|arrow| format!("ARCHITECTURE.md shows `{arrow}`, which differs from the manifests")),
     );
@@ -364,14 +367,14 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-sim-etcd" => &["core", "store", "checker", "gateway", "sim"],
         "sim" if to == "chromium" => return true,
         "sim" => &["core", "store", "checker", "sim", "sim-etcd"],
-        // Programs and tests may use every library.
+        // Binaries and tests may use every library.
         _ => return true,
     };
     to.strip_prefix("iosdb-").is_some_and(|to| allowed.contains(&to))
 }
 
-/// A scenario in `scenarios/` is a regression test, so it must pass. Only the gallery has failures, each with a
-/// twin that passes.
+/// A scenario in `scenarios/` is a regression test, so it must pass. Only the gallery has failing scenarios, each with
+/// a `.fixed.ios` counterpart that passes.
 pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {

@@ -1,4 +1,6 @@
-//! Generates the table of stops from the enums that name them. The words of each row are kept from the page.
+//! Generates the table in `docs/reference/stops.md`, which lists every reason why a member exits, waits or is
+//! quarantined. There is one row for each variant of the error enums. The cells are written by hand, and are kept when
+//! the table is regenerated.
 
 use crate::{pages::backticked, tree::Tree};
 
@@ -6,7 +8,8 @@ const PAGE: &str = "docs/reference/stops.md";
 const HEADING: &str = "\n## The table\n";
 const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
 
-/// Each enum with its file, and the variants that only wrap another of these enums, or are no failure.
+/// The name and the file of each enum, and the variants that get no row because they only wrap another of these enums,
+/// or are not a failure.
 const ENUMS: [(&str, &str, &[&str]); 10] = [
     ("Quarantine", "core/node/src/message/handshake.rs", &[]),
     ("LinkRejection", "core/node/src/message/peer.rs", &[]),
@@ -26,6 +29,8 @@ fn variants<'a>(source: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     items.filter(|item| item.starts_with(char::is_uppercase)).filter_map(|item| item.split([' ', '(', ',']).next())
 }
 
+/// Whether all cells of a row are filled in. A row with a quarantine or with a mark on disk must also name a test that
+/// exists.
 fn is_complete(tree: &Tree, row: &str) -> bool {
     let [_, cause, effect, recovery_procedure, mark] = Vec::from_iter(row.split(" | "))[..] else { return false };
     let exists =

@@ -35,6 +35,25 @@ const EVERY_TERM: &str = "*";
 const EXCEPTIONS: &[Exception] = &[
     Exception { path: "cli/ios/tests/tidy/terms.rs", term: EVERY_TERM, reason: "defines and tests this rule" },
     Exception { path: "docs/internals/style.md", term: EVERY_TERM, reason: "lists the retired terms" },
+    Exception {
+        path: "runtime/client/src/lib.rs",
+        term: "roster",
+        reason: "an alias in the frozen API of iosdb-client",
+    },
+    Exception {
+        path: "runtime/engine-client/src/operator.rs",
+        term: "roster",
+        reason: "deprecated methods in the frozen API of iosdb-client",
+    },
+    Exception { path: "sim/cli/src/main.rs", term: "planted", reason: "the former name of a command" },
+    Exception { path: "sim/engine/src/scenario/parse.rs", term: "roster", reason: "scenario syntax" },
+    Exception { path: "docs/reference/scenarios.md", term: "mend", reason: "scenario syntax" },
+    Exception { path: "scenarios/disks/log-file-is-readable-again.ios", term: "mend", reason: "scenario syntax" },
+    Exception { path: "sim/engine/src/generator/mod.rs", term: "mend", reason: "scenario syntax" },
+    Exception { path: "sim/engine/src/outcome.rs", term: "mend", reason: "scenario syntax" },
+    Exception { path: "sim/engine/src/scenario/faults/mod.rs", term: "mend", reason: "scenario syntax" },
+    Exception { path: "sim/engine/src/scenario/tests/mod.rs", term: "mend", reason: "scenario syntax" },
+    Exception { path: "sim/engine/src/world/tests.rs", term: "mend", reason: "scenario syntax" },
 ];
 
 /// Reports each use of a retired term that no exception allows, and each exception that allows nothing.

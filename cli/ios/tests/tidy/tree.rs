@@ -34,12 +34,12 @@ impl Tree {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
-                if !is_read(&path)
+                if !has_stored_text(&path)
                     && let Ok(text) = fs::read_to_string(entry.path())
                 {
                     self.other_texts.insert(path.clone(), text);
                 }
-                let text = if is_read(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
+                let text = if has_stored_text(&path) { fs::read_to_string(entry.path()) } else { Ok(String::new()) };
                 self.files.insert(path, text.expect("these files are text"));
             }
         }
@@ -60,7 +60,8 @@ impl Tree {
     }
 }
 
-fn is_read(path: &str) -> bool {
+/// Whether the text of a file is stored in [`Tree::files`].
+fn has_stored_text(path: &str) -> bool {
     [".rs", ".md", ".toml", ".ios", ".txt"].iter().any(|suffix| path.ends_with(suffix))
         || [".ci/run", "Cargo.lock"].contains(&path)
 }

@@ -1,4 +1,5 @@
-//! Measures the node's thread from outside: an allocator counts its bytes, and the log says where each step ends.
+//! Measures the node's thread from outside. An allocator counts the bytes that the thread allocates, and the log events
+//! with the target `steps` show where each step ends.
 
 #![expect(unsafe_code, reason = "only an allocator can count what is allocated")]
 
@@ -18,17 +19,18 @@ use std::{
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::{filter::Targets, layer::Context, prelude::*};
 
-/// Times are nanoseconds of the processor.
+/// What a request costs the node. Times are CPU time in nanoseconds.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Cost {
     pub step_time: u64,
-    /// The most bytes that one step allocates, whether it frees them or not. This shows copying without a clock.
+    /// The most bytes that one step allocates, whether it frees them or not. This reveals copying without depending on
+    /// a clock.
     pub step_bytes: u64,
     pub total_time: u64,
     /// The most bytes in use at once, including the state.
     pub peak_bytes: u64,
-    /// How many more bytes are in use afterwards.
-    pub kept_bytes: u64,
+    /// How many more bytes are in use after the request than before it.
+    pub retained_bytes: u64,
 }
 
 impl fmt::Display for Cost {
@@ -47,17 +49,18 @@ static COST: Mutex<Option<Cost>> = Mutex::new(None);
 static STAT: Mutex<Option<File>> = Mutex::new(None);
 
 thread_local! {
-    /// On a node's thread: when its step began, and the bytes allocated since.
+    /// Set only on a node's thread: the CPU time at which its current step began, and the bytes allocated since.
     static STEP: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
 }
 
-/// A byte after each block says whether the node allocated it, because another thread may free it.
+/// Counts the node's allocations. A marker byte after each block says whether the node's thread allocated it, because
+/// another thread may free it.
 struct CountingAllocator;
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-// SAFETY: each block comes from `MiMalloc` and returns there, with the same layout, which has room for the mark.
+// SAFETY: each block comes from `MiMalloc` and is returned to it with the same layout, which includes the marker byte.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
@@ -67,7 +70,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
             STEP.set(Some((start, bytes + size as u64)));
             PEAK.fetch_max(LIVE.fetch_add(size as u64, Relaxed) + size as u64, Relaxed);
         }
-        // SAFETY: the layout is not empty, and the mark is its last byte.
+        // SAFETY: the layout is not empty, and the marker is its last byte.
         unsafe {
             let block = MiMalloc.alloc(marked);
             if !block.is_null() {
@@ -79,7 +82,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         let size = layout.size();
-        // SAFETY: `alloc` has checked this layout, and written the mark.
+        // SAFETY: `alloc` has checked this layout, and written the marker.
         unsafe {
             if *block.add(size) == 1 {
                 LIVE.fetch_sub(size as u64, Relaxed);
@@ -89,6 +92,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
+/// Receives the log event at the end of each step, and adds the step to the current measurement.
 struct Steps;
 
 impl<S: Subscriber> tracing_subscriber::Layer<S> for Steps {
@@ -113,15 +117,17 @@ pub fn install() {
     ONCE.call_once(|| tracing_subscriber::registry().with(Steps).with(targets).init());
 }
 
-/// Whether the node waits for input. Bytes on the loopback interface wake it before `write` returns.
+/// Whether the node's thread sleeps, waiting for input. Bytes on the loopback interface wake it before the sender's
+/// `write` returns, so a sleeping node has no unread input.
 pub fn is_idle() -> bool {
     let mut text = [0; 48];
     STAT.lock().unwrap().as_ref().expect("the node logs its steps").read_at(&mut text, 0).expect("the node is alive");
     String::from_utf8_lossy(&text).contains(") S ")
 }
 
-/// Holds the node at the end of its next step, so that everything which `send` sends arrives together.
-pub fn together<T>(send: impl FnOnce() -> T) -> T {
+/// Blocks the node at the end of its next step while `send` runs, so that everything which `send` sends arrives
+/// together.
+pub fn with_node_blocked<T>(send: impl FnOnce() -> T) -> T {
     let _held = COST.lock().unwrap();
     send()
 }
@@ -136,5 +142,5 @@ pub fn measure(work: impl FnOnce()) -> Cost {
     *COST.lock().unwrap() = Some(Cost::default());
     work();
     let cost = COST.lock().unwrap().take().unwrap();
-    Cost { peak_bytes: PEAK.load(Relaxed), kept_bytes: live_bytes().saturating_sub(live), ..cost }
+    Cost { peak_bytes: PEAK.load(Relaxed), retained_bytes: live_bytes().saturating_sub(live), ..cost }
 }

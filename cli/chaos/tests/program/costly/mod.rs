@@ -5,7 +5,7 @@ mod gauge;
 mod member;
 
 use gauge::Cost;
-use iosdb_chaos::{Caller, Case, Door, Effect, STATES, Shape, State};
+use iosdb_chaos::{Caller, Case, Effect, Interface, STATES, Shape, State};
 use member::{BUDGET, Member};
 use std::{
     cmp::Reverse,
@@ -23,13 +23,13 @@ type Measure = fn(&Cost) -> u64;
 struct Search {
     /// All cases run at this size, and at four times this size.
     size: usize,
-    /// The most costly cases go on, up to this size.
+    /// The most costly cases run again at growing sizes, up to this size.
     size_max: usize,
-    /// In nanoseconds. Without it, no time decides anything.
+    /// The limit on the CPU time of a step, in nanoseconds. With `None`, the search ignores all times.
     step_time_max: Option<u64>,
-    findings: BTreeMap<String, String>,
-    /// For each request, its last refusal, unless it has ever succeeded.
-    rejections: BTreeMap<(Door, &'static str), Option<String>>,
+    violations: BTreeMap<String, String>,
+    /// For each request, its last rejection, or `None` if it has ever succeeded.
+    rejections: BTreeMap<(Interface, &'static str), Option<String>>,
 }
 
 /// A case with its costs at the last two sizes.
@@ -42,7 +42,8 @@ struct Trial {
 }
 
 impl Trial {
-    /// The cost at the next size, if it grows as before. Growth beyond a square is noise.
+    /// The expected cost at the next size, if the cost grows by the same factor as before. The size grows fourfold, so
+    /// a factor above 16 would be more than quadratic, and is treated as noise.
     fn expected(&self, measure: Measure) -> u64 {
         let cost = measure(&self.cost);
         cost * (16 * cost / measure(&self.before).max(1)).clamp(16, 256) / 16
@@ -55,12 +56,12 @@ impl Trial {
 
 impl Search {
     fn new(size: usize, size_max: usize, step_time_max: Option<u64>) -> Self {
-        Self { size, size_max, step_time_max, findings: BTreeMap::new(), rejections: BTreeMap::new() }
+        Self { size, size_max, step_time_max, violations: BTreeMap::new(), rejections: BTreeMap::new() }
     }
 
     fn run(&mut self, is_wanted: impl Fn(&State, &Case) -> bool) {
         static GAUGE: Mutex<()> = Mutex::new(());
-        let _alone = GAUGE.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = GAUGE.lock().unwrap_or_else(PoisonError::into_inner);
         let cases = Case::all();
         for state in STATES {
             let trial = |&case| Trial { case, copies: 1, before: Cost::default(), cost: Cost::default() };
@@ -78,11 +79,11 @@ impl Search {
             });
             self.measure(state, size, &mut trials);
         }
-        let findings: Vec<&str> = self.findings.values().map(String::as_str).collect();
-        assert!(findings.is_empty(), "these requests cost too much:\n{}", findings.join("\n"));
+        let violations: Vec<&str> = self.violations.values().map(String::as_str).collect();
+        assert!(violations.is_empty(), "these requests cost too much:\n{}", violations.join("\n"));
     }
 
-    /// Measures the trials at one size. Those that cost too much become findings, and go no further.
+    /// Measures the trials at one size. Those that cost too much are recorded as violations, and removed from `trials`.
     fn measure(&mut self, state: &'static State, size: usize, trials: &mut Vec<Trial>) {
         let mut member = None;
         trials.retain_mut(|trial| {
@@ -97,19 +98,20 @@ impl Search {
                 }
                 (cost, rejection)
             };
-            // A second attempt, at a new member, rules out noise and the remains of earlier cases.
-            let (cost, rejection) =
-                Some(attempt()).filter(|(cost, _)| !self.is_excessive(cost)).unwrap_or_else(attempt);
+            // If the cost is excessive, try again on a new member, to rule out noise and leftovers of earlier cases.
+            let first_attempt = attempt();
+            let (cost, rejection) = if self.is_excessive(&first_attempt.0) { attempt() } else { first_attempt };
             trial.before = trial.cost;
             trial.cost = cost;
             let line = format!("{name}: size {size} x {}: {cost} (before: {})", trial.copies, trial.before);
             if size >= self.size_max || self.is_excessive(&cost) {
                 println!("{line}{}", if rejection.is_some() { ", refused" } else { "" });
             }
-            let known = self.rejections.entry((request.door, &request.name)).or_insert(Some(String::new()));
-            *known = known.take().and(rejection).filter(|_| request.effect != Effect::Waits);
+            let last_rejection =
+                self.rejections.entry((request.interface, &request.name)).or_insert(Some(String::new()));
+            *last_rejection = last_rejection.take().and(rejection).filter(|_| request.effect != Effect::Waits);
             if self.is_excessive(&cost) {
-                self.findings.insert(name, line);
+                self.violations.insert(name, line);
             }
             !self.is_excessive(&cost)
         });
@@ -122,19 +124,19 @@ impl Search {
     }
 
     fn most_costly(&self, trials: &[Trial]) -> Vec<Trial> {
-        let mut chosen = worst(trials, |cost| cost.step_bytes, 1, |_| ());
-        // The very worst is often refused at the next size.
-        chosen.extend(worst(trials, |cost| cost.kept_bytes, 2, |case| case.shape == Shape::Once));
+        let mut chosen = worst_trials(trials, |cost| cost.step_bytes, 1, |_| ());
+        // Keep two trials per group, because the very worst one is often rejected at the next size.
+        chosen.extend(worst_trials(trials, |cost| cost.retained_bytes, 2, |case| case.shape == Shape::Once));
         if self.step_time_max.is_some() {
-            let door = |case: Case| (case.caller != Caller::Unauthenticated).then_some(case.request.door);
-            chosen.extend(worst(trials, |cost| cost.step_time, 1, door));
+            let interface = |case: Case| (case.caller != Caller::Unauthenticated).then_some(case.request.interface);
+            chosen.extend(worst_trials(trials, |cost| cost.step_time, 1, interface));
         }
         chosen.into_iter().map(|index| trials[index]).collect()
     }
 
     /// Enough copies of a request to exceed a limit clearly, if their costs add up.
     fn copies(&self, cost: &Cost) -> usize {
-        let by_memory = 3 * BUDGET / 2 / cost.kept_bytes.max(1);
+        let by_memory = 3 * BUDGET / 2 / cost.retained_bytes.max(1);
         match self.step_time_max {
             Some(limit) => (3 * limit / cost.total_time.max(1)).min(by_memory).min(COPIES_MAX) as usize,
             None if by_memory <= COPIES_MAX => by_memory as usize,
@@ -144,10 +146,10 @@ impl Search {
 }
 
 /// The positions of the `count` trials of each group that are expected to cost the most.
-fn worst<G: Ord>(trials: &[Trial], measure: Measure, count: usize, group: fn(Case) -> G) -> BTreeSet<usize> {
+fn worst_trials<G: Ord>(trials: &[Trial], measure: Measure, count: usize, group: fn(Case) -> G) -> BTreeSet<usize> {
     let mut groups = BTreeMap::<G, BTreeSet<_>>::new();
     for (index, trial) in trials.iter().enumerate().filter(|(_, trial)| measure(&trial.cost) > 0) {
-        // Root is chosen only for what costs clearly more than anything that others can send.
+        // A request of root is chosen only if it costs clearly more than anything that the other callers can send.
         let weight = if trial.case.caller == Caller::Root { 1 } else { 2 };
         groups.entry(group(trial.case)).or_default().insert((Reverse(weight * trial.expected(measure)), index));
     }
@@ -157,21 +159,26 @@ fn worst<G: Ord>(trials: &[Trial], measure: Measure, count: usize, group: fn(Cas
 #[test]
 fn no_request_allocates_too_much() {
     let mut search = Search::new(64, 4096, None);
-    // Each case takes milliseconds. So one state gets every request, and the others those about data, at two doors.
+    // Each case takes milliseconds, so not all of them run. One state gets every request. The other states get only the
+    // requests about data, at two interfaces.
     search.run(|state, &Case { request, shape, caller }| match (caller, shape) {
         (Caller::Limited, Shape::Once) => {
-            let is_about_data = !["Auth", "Admin", "Backup", "GET"].iter().any(|it| request.name.starts_with(it));
-            is_about_data && matches!(request.door, Door::Native | Door::Http) && request.effect == Effect::Answers
+            let is_about_data =
+                !["Auth", "Admin", "Backup", "GET"].iter().any(|prefix| request.name.starts_with(prefix));
+            is_about_data
+                && matches!(request.interface, Interface::Native | Interface::Http)
+                && request.effect == Effect::Responds
         }
         (Caller::Root, Shape::Once)
         | (Caller::Limited, Shape::Logged)
         | (Caller::Unauthenticated, Shape::Long | Shape::Repeated) => state.name == "many locks",
         _ => false,
     });
-    // A request that is always refused measures only its refusal.
-    let refused = search.rejections.iter().filter(|(_, rejection)| rejection.is_some());
-    let refused: String = refused.map(|((door, name), _)| format!("{door:?}, {name}\n")).collect();
-    expect_test::expect_file!["refused.txt"].assert_eq(&refused);
+    // A request that is always rejected measures only the cost of the rejection, so the list of such requests is
+    // checked in.
+    let rejected = search.rejections.iter().filter(|(_, rejection)| rejection.is_some());
+    let rejected: String = rejected.map(|((interface, name), _)| format!("{interface:?}, {name}\n")).collect();
+    expect_test::expect_file!["refused.txt"].assert_eq(&rejected);
 }
 
 #[test]
@@ -188,7 +195,7 @@ fn no_step_takes_too_long() {
     assert!(search.size_max >= 4 * search.size, "COSTLY_SIZE must be at least {}", 4 * search.size);
     search.run(|state, case| {
         let name = format!("{}, {case}", state.name);
-        filter.split(',').all(|part| part.split('|').any(|words| name.contains(words.trim())))
+        filter.split(',').all(|part| part.split('|').any(|alternative| name.contains(alternative.trim())))
     });
     assert!(!search.rejections.is_empty(), "no case matches COSTLY_ONLY");
 }

@@ -1,5 +1,5 @@
 //! Provokes each condition in the table of `docs/operations/runbook.md`, and checks that it shows in the metrics, in
-//! the log and in the findings of `ios doctor`.
+//! the log and in the diagnostics of `ios doctor`.
 
 mod alerts;
 
@@ -23,8 +23,8 @@ use std::{
 /// Small segment files, because creating large ones is slow under the fault injection of `faulty_disk.c`.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
-/// The text that the runbook quotes for a condition. It must appear in the log and in the doctor's finding. The text
-/// is empty if the condition is only a warning.
+/// The text that the runbook quotes for a condition. It must appear in the log and in the diagnostic of `ios doctor`.
+/// The text is empty if the condition is only a warning.
 fn runbook_text(name: &str) -> String {
     let runbook = read("docs/operations/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
@@ -63,10 +63,12 @@ fn assert_diagnostic(cluster: &Cluster, id: u8, name: &str) {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
         let diagnostics: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         println!("{diagnostics:?}");
-        // All members report these alike, so they are findings about the cluster.
-        let is_shared = name.starts_with("quota-") || ["alarm", "backup-overdue"].contains(&name);
-        let is_match = |it: &Value| {
-            it["name"] == name && (it["node"] == id || is_shared) && it["what"].as_str().unwrap().contains(&text)
+        // All members report these conditions, so `ios doctor` attributes them to the cluster instead of to one member.
+        let is_cluster_wide = name.starts_with("quota-") || ["alarm", "backup-overdue"].contains(&name);
+        let is_match = |diagnostic: &Value| {
+            diagnostic["name"] == name
+                && (diagnostic["node"] == id || is_cluster_wide)
+                && diagnostic["what"].as_str().unwrap().contains(&text)
         };
         !output.status.success() && diagnostics.iter().any(is_match)
     });
@@ -141,7 +143,8 @@ fn unwritable_disk_is_reported() {
         set_fault(&cluster, "");
         assert_clears(&cluster, 0, name);
     }
-    // The member opens its file of events again after a failed write, which may create it meanwhile.
+    // The removal is retried, because after a failed write the member reopens its event file, and may create that file
+    // while the directory is being removed.
     eventually("the directory is removed", || fs::remove_dir_all(cluster.data(0)).is_ok());
     assert_not_ready(&cluster, 0, "data-directory-gone");
 }
@@ -167,9 +170,9 @@ fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
     let cluster = faulty_disk_cluster(1, "");
     std::thread::sleep(Duration::from_millis(500));
     set_fault(&cluster, "/n0 0 -1");
-    let begun = Instant::now();
+    let started_at = Instant::now();
     await_metric(&cluster, 0, "disk-stalled", 1);
-    assert!(begun.elapsed() > Duration::from_secs(5));
+    assert!(started_at.elapsed() > Duration::from_secs(5));
     assert_not_ready(&cluster, 0, "disk-stalled");
 }
 
@@ -234,7 +237,7 @@ fn rejected_member_is_reported_and_stays_up() {
     let mut cluster = Cluster::prepare(2, "");
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.start_member(0);
-    cluster.launch(1, "export IOS_CLUSTER_WINDOW=3", &["--init"]);
+    cluster.start_member_with_options(1, "export IOS_CLUSTER_WINDOW=3", &["--init"]);
     assert_not_ready(&cluster, 1, "refused");
 }
 
@@ -305,8 +308,8 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
 fn briefly_exceeded_quota_is_logged() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100\n");
     cluster.ios(&["put", "a", "1"]);
-    let refused = etcd_request(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
-    assert_eq!(refused["error"], "etcdserver: mvcc: database space exceeded");
+    let rejection = etcd_request(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
+    assert_eq!(rejection["error"], "etcdserver: mvcc: database space exceeded");
     cluster.ios(&["delete", "a"]);
     eventually("the condition is logged", || cluster.log(0).contains(&runbook_text("quota-exceeded")));
 }
@@ -348,12 +351,12 @@ fn exceeded_client_limits_are_reported() {
         let _ = socket.write_all(&[&hello, bytes].concat());
         socket
     };
-    let incomplete: Vec<_> = (0..6).map(|_| open(&large_read[..large_read.len() - 1])).collect();
+    let stalled_connections: Vec<_> = (0..6).map(|_| open(&large_read[..large_read.len() - 1])).collect();
     assert_reported(&cluster, 0, "client-memory");
-    drop(incomplete);
-    let mut idle: Vec<_> = (0..9).map(|_| open(b"")).collect();
+    drop(stalled_connections);
+    let mut idle_connections: Vec<_> = (0..9).map(|_| open(b"")).collect();
     assert_reported(&cluster, 0, "connections-nearly-full");
-    idle.extend([open(b""), open(b"")]);
+    idle_connections.extend([open(b""), open(b"")]);
     assert_reported(&cluster, 0, "connections-refused");
 }
 
@@ -384,18 +387,22 @@ fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster 
 
 #[test]
 fn unsuitable_certificate_is_reported() {
-    let cluster =
-        start_with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
+    let cluster = start_with_certificate(|parameters| {
+        parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]
+    });
     assert_reported(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
-    let cluster =
-        start_with_certificate(|it| it.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]);
+    let cluster = start_with_certificate(|parameters| {
+        parameters.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]
+    });
     assert_reported(&cluster, 0, "certificate-unsuitable");
 }
 
 #[test]
 fn certificate_expiry_is_reported() {
-    let cluster = start_with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
+    let cluster = start_with_certificate(|parameters| {
+        parameters.not_after = (SystemTime::now() + Duration::from_secs(15)).into()
+    });
     assert_reported(&cluster, 0, "certificate-expiring");
     fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();
     assert_reported(&cluster, 0, "certificate-rejected");
@@ -424,21 +431,24 @@ fn a_backup_is_overdue_until_the_next_one() {
 #[test]
 fn a_member_that_is_too_small_stops_no_writes() {
     let mut cluster = Cluster::start(3, "");
-    let small = (cluster.leader() + 1) % 3;
+    let small_member = (cluster.leader() + 1) % 3;
     let client = iosdb_client::Store::new(cluster.client_addresses(), Duration::from_secs(15)).unwrap();
     let write =
         |keys: std::ops::Range<u32>| keys.for_each(|key| _ = client.put(format!("{key}"), vec![0; 1 << 20]).unwrap());
     write(0..38);
-    cluster.kill(small);
-    cluster.start_member_with_setup(small, "export IOS_NODE_MEMORY=224MiB");
-    eventually("the member is left out", || cluster.log(small).contains(&runbook_text("too-small")));
-    assert_reported(&cluster, small, "too-small");
-    assert_eq!(get(cluster.http_address(small), "/health").0, 503);
+    cluster.kill(small_member);
+    cluster.start_member_with_setup(small_member, "export IOS_NODE_MEMORY=224MiB");
+    eventually("the member is left out", || cluster.log(small_member).contains(&runbook_text("too-small")));
+    assert_reported(&cluster, small_member, "too-small");
+    assert_eq!(get(cluster.http_address(small_member), "/health").0, 503);
     write(38..80);
-    assert_eq!(cluster.wait(small), Some(2));
-    cluster.start_member(small);
-    eventually("the member has caught up", || cluster.status(small).is_some_and(|it| it.revision.0 == 81));
-    // The new process logs the condition and its end only if its monitor looks before it has caught up.
-    await_metric(&cluster, small, "too-small", 0);
-    eventually("the member is healthy", || get(cluster.http_address(small), "/health").0 == 200);
+    assert_eq!(cluster.wait(small_member), Some(2));
+    cluster.start_member(small_member);
+    eventually("the member has caught up", || {
+        cluster.status(small_member).is_some_and(|status| status.revision.0 == 81)
+    });
+    // Only the metric is checked, because the new process logs the condition only if its monitor runs before it has
+    // caught up.
+    await_metric(&cluster, small_member, "too-small", 0);
+    eventually("the member is healthy", || get(cluster.http_address(small_member), "/health").0 == 200);
 }

@@ -1,8 +1,9 @@
-//! etcd's flags for security, for the log and for the WAL. Each check must also turn the wrong caller away.
+//! Tests etcd's flags for security, for logging and for the WAL. The tests of security flags also check that a caller
+//! without the right credentials is rejected.
 
 use super::{CLIENT_TLS, Hosts};
 use crate::fixture::{
-    IOS, Process, clean, code_and_text, eventually,
+    IOS, Process, clean_environment, code_and_text, eventually,
     http::{get, send_request},
 };
 use iosdb_core::Addresses;
@@ -20,7 +21,8 @@ const AUTO_TLS: &str = "--auto-tls --cert-file= --key-file= --trusted-ca-file= \
     --peer-auto-tls --peer-cert-file= --peer-key-file= --peer-trusted-ca-file=";
 
 impl Hosts {
-    /// Makes a new authority for peers, and the files `NAME.crt` and `NAME.key` for each name, hosts and usages.
+    /// Creates a new CA for peers in the file `peer-ca`. For each name, list of hosts and list of key usages, the CA
+    /// issues a certificate, which is written to `NAME.crt` and `NAME.key`.
     fn issue(&self, certificates: &[(&str, &[&str], &[ExtendedKeyUsagePurpose])]) {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -28,7 +30,7 @@ impl Hosts {
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         fs::write(self.path("peer-ca"), authority.pem()).unwrap();
         for (name, hosts, usages) in certificates {
-            let mut params = CertificateParams::new(Vec::from_iter(hosts.iter().map(|it| it.to_string()))).unwrap();
+            let mut params = CertificateParams::new(Vec::from_iter(hosts.iter().map(|host| host.to_string()))).unwrap();
             params.extended_key_usages = usages.to_vec();
             let key = KeyPair::generate().unwrap();
             fs::write(self.path(&format!("{name}.crt")), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
@@ -36,17 +38,17 @@ impl Hosts {
         }
     }
 
-    /// Starts a cluster of two, whose members have the certificates `m0` and `m1` of [`Hosts::issue`].
-    fn start_pair(&self, more: &str) -> [Process; 2] {
+    /// Starts a cluster of two members, which use the certificates `m0` and `m1` from [`Hosts::issue`].
+    fn start_pair(&self, extra_flags: &str) -> [Process; 2] {
         [0, 1].map(|member| {
             let files = format!("--peer-cert-file m{member}.crt --peer-key-file m{member}.key");
-            self.start(member, &[0, 1], &format!("{files} --peer-trusted-ca-file peer-ca {more}"))
+            self.start(member, &[0, 1], &format!("{files} --peer-trusted-ca-file peer-ca {extra_flags}"))
         })
     }
 
-    fn await_rejection(&self, member: usize, why: &str) {
-        let is_rejection = |line: &str| line.contains("TLS has refused a connection") && line.contains(why);
-        eventually(why, || self.log(member).lines().any(is_rejection));
+    fn await_rejection(&self, member: usize, reason: &str) {
+        let is_rejection = |line: &str| line.contains("TLS has refused a connection") && line.contains(reason);
+        eventually(reason, || self.log(member).lines().any(is_rejection));
     }
 
     fn responds_to_peers_in_plaintext(&self, member: usize) -> bool {
@@ -89,8 +91,8 @@ fn the_security_check_covers_listeners_that_are_not_advertised() {
         let address = url.split_once("://").unwrap().1.replace("HOST", &host);
         let mut results = Vec::new();
         for check in security_checks(&hosts, 1) {
-            let [cis, result, why] = ["cis", "result", "why"].map(|field| check[field].as_str().unwrap());
-            if why.contains(&address) {
+            let [cis, result, reason] = ["cis", "result", "why"].map(|field| check[field].as_str().unwrap());
+            if reason.contains(&address) {
                 results.push(format!("{cis} {result}"));
             }
         }
@@ -109,7 +111,7 @@ fn the_security_check_covers_learners() {
 }
 
 #[test]
-fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody() {
+fn generated_certificates_encrypt_and_doctor_warns_that_they_do_not_authenticate() {
     let hosts = Hosts::new();
     let first = hosts.start(0, &[0], AUTO_TLS);
     hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
@@ -121,9 +123,11 @@ fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody(
     let _first = hosts.start(0, &[0], AUTO_TLS);
     hosts.write(0);
     assert_eq!(["--cacert pinned", "--cacert ca"].map(|options| hosts.put(0, options).0 == 0), [true, false]);
-    let doctor = |more| format!("doctor {more} --endpoints {}:7200 --cacert pinned", hosts.hosts[0]);
-    for (more, words) in [("", "can act as a member"), ("", "an impostor"), ("--security", "needs no certificate")] {
-        eventually(words, || code_and_text(&mut hosts.command(&doctor(more))).1.contains(words));
+    let doctor = |extra_flags| format!("doctor {extra_flags} --endpoints {}:7200 --cacert pinned", hosts.hosts[0]);
+    for (extra_flags, expected_text) in
+        [("", "can act as a member"), ("", "an impostor"), ("--security", "needs no certificate")]
+    {
+        eventually(expected_text, || code_and_text(&mut hosts.command(&doctor(extra_flags))).1.contains(expected_text));
     }
     drop(second);
     let (code, text) = code_and_text(&mut hosts.command("recover takeover m1.etcd"));
@@ -131,7 +135,7 @@ fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody(
 }
 
 #[test]
-fn given_certificates_win_over_generated_ones_and_keep_those_out() {
+fn explicit_certificates_override_auto_tls_and_peers_with_generated_ones_are_rejected() {
     let hosts = Hosts::new();
     let _members = (hosts.start(0, &[0, 1], "--auto-tls --peer-auto-tls"), hosts.start(1, &[0, 1], AUTO_TLS));
     hosts.await_rejection(0, "the issuer is not in peer_ca");
@@ -139,10 +143,12 @@ fn given_certificates_win_over_generated_ones_and_keep_those_out() {
 }
 
 #[test]
-fn without_an_authority_a_dialed_member_needs_a_certificate_that_the_system_trusts() {
+fn without_a_peer_ca_a_dialed_member_needs_a_certificate_that_the_system_trusts() {
     let mut hosts = Hosts::new();
     let start = |hosts: &Hosts| [0, 1].map(|member| hosts.start(member, &[0, 1], "--peer-trusted-ca-file="));
-    drop((start(&hosts), hosts.await_rejection(1, "the issuer")));
+    let members = start(&hosts);
+    hosts.await_rejection(1, "the issuer");
+    drop(members);
     hosts.variables = &[("SSL_CERT_FILE", "ca")];
     let _members = start(&hosts);
     hosts.write(0);
@@ -154,7 +160,9 @@ fn allowed_hostnames_keep_other_peers_and_clients_out() {
     let hosts = Hosts::new();
     let [first, second, _] = hosts.hosts.map(|host| host.to_string());
     hosts.issue(&[("m0", &[&first, "a.example"], &[]), ("m1", &[&second, "b.example"], &[])]);
-    drop((hosts.start_pair("--peer-cert-allowed-hostname a.example"), hosts.await_rejection(0, "allowed hosts")));
+    let members = hosts.start_pair("--peer-cert-allowed-hostname a.example");
+    hosts.await_rejection(0, "allowed hosts");
+    drop(members);
     let _members = hosts.start_pair(
         "--peer-cert-allowed-hostname a.example,b.example --trusted-ca-file peer-ca \
          --client-cert-allowed-hostname b.example",
@@ -165,7 +173,7 @@ fn allowed_hostnames_keep_other_peers_and_clients_out() {
 }
 
 #[test]
-fn a_member_dials_with_a_certificate_of_its_own_whose_host_counts_unless_that_is_skipped() {
+fn peer_client_certificate_is_used_and_its_host_is_verified_unless_that_is_disabled() {
     let hosts = Hosts::new();
     let [first, second, _] = hosts.hosts.map(|host| host.to_string());
     hosts.issue(&[
@@ -174,20 +182,33 @@ fn a_member_dials_with_a_certificate_of_its_own_whose_host_counts_unless_that_is
         ("nameless", &[], &[ClientAuth]),
         ("elsewhere", &["elsewhere.example"], &[ClientAuth]),
     ]);
-    let start = |name: &str, more: &str| {
-        hosts.start_pair(&format!("--peer-client-cert-file {name}.crt --peer-client-key-file {name}.key {more}"))
+    let start = |name: &str, extra_flags: &str| {
+        hosts.start_pair(&format!("--peer-client-cert-file {name}.crt --peer-client-key-file {name}.key {extra_flags}"))
     };
-    drop((start("m0", ""), hosts.await_rejection(0, "clientAuth")));
-    drop((start("elsewhere", ""), hosts.await_rejection(0, "is not valid for")));
-    drop((start("elsewhere", "--experimental-peer-skip-client-san-verification"), hosts.write(0)));
-    drop((start("nameless", ""), hosts.write(0)));
+    let members = start("m0", "");
+    hosts.await_rejection(0, "clientAuth");
+    drop(members);
+
+    let members = start("elsewhere", "");
+    hosts.await_rejection(0, "is not valid for");
+    drop(members);
+
+    let members = start("elsewhere", "--experimental-peer-skip-client-san-verification");
+    hosts.write(0);
+    drop(members);
+
+    let _members = start("nameless", "");
+    hosts.write(0);
 }
 
 #[test]
 fn peers_move_to_tls_one_by_one() {
     let hosts = Hosts::new();
-    let all = [0, 1, 2].map(|it| format!("m{it}={}", hosts.peer_url(it).replace("https", "http"))).join(",");
-    let start = |member, more: &str| Some(hosts.start(member, &[], &format!("--initial-cluster {all} {more}")));
+    let initial_cluster =
+        [0, 1, 2].map(|member| format!("m{member}={}", hosts.peer_url(member).replace("https", "http"))).join(",");
+    let start = |member, extra_flags: &str| {
+        Some(hosts.start(member, &[], &format!("--initial-cluster {initial_cluster} {extra_flags}")))
+    };
     let mut members = [0, 1, 2].map(|member| start(member, &hosts.plain_peer_flags(member)));
     // The member with the highest id goes first, because it usually is the one that dials.
     for member in [2, 1, 0] {
@@ -206,13 +227,13 @@ fn a_member_with_tls_joins_members_without_it() {
     let hosts = Hosts::new();
     let _first = hosts.start(0, &[], &hosts.plain_peer_flags(0));
     hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
-    let all = format!("m0={},m1={}", hosts.peer_url(0).replace("https", "http"), hosts.peer_url(1));
-    let _second = hosts.start(1, &[], &format!("--initial-cluster {all} --initial-cluster-state existing"));
+    let initial_cluster = format!("m0={},m1={}", hosts.peer_url(0).replace("https", "http"), hosts.peer_url(1));
+    let _second = hosts.start(1, &[], &format!("--initial-cluster {initial_cluster} --initial-cluster-state existing"));
     hosts.write(1);
 }
 
 #[test]
-fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
+fn token_issued_in_place_of_a_jwt_expires_even_while_it_is_used() {
     let hosts = Hosts::new();
     let root = r#"{"name": "root", "password": "secret"}"#;
     let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
@@ -232,7 +253,7 @@ fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
 }
 
 #[test]
-fn rules_for_http_apply_and_one_port_serves_two_schemes() {
+fn http_flags_apply_and_one_port_serves_both_http_and_https() {
     let hosts = Hosts::new();
     let host = hosts.hosts[0];
     let plain = hosts.plain(0);
@@ -241,13 +262,13 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
     hosts.write(0);
     assert_eq!(code_and_text(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
     assert_eq!(get(plain, "/keys/a").0, 421);
-    let from = |method: &str, origin: &str| {
+    let request_from_origin = |method: &str, origin: &str| {
         let (status, head, _) =
             send_request(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
         (status, head.to_lowercase().contains(&format!("access-control-allow-origin: {origin}")))
     };
-    assert_eq!(["OPTIONS", "POST"].map(|method| from(method, "http://app.example")), [(200, true); 2]);
-    assert_eq!(from("POST", "http://evil.example"), (403, false));
+    assert_eq!(["OPTIONS", "POST"].map(|method| request_from_origin(method, "http://app.example")), [(200, true); 2]);
+    assert_eq!(request_from_origin("POST", "http://evil.example"), (403, false));
     drop(member);
     let _member = hosts.start(0, &[], "--enable-grpc-gateway=false");
     eventually("the member is ready", || get(plain, "/readyz").0 == 200);
@@ -259,7 +280,9 @@ fn rules_for_http_apply_and_one_port_serves_two_schemes() {
 #[test]
 fn a_wal_in_its_own_directory_counts_as_the_data_of_etcd() {
     let hosts = Hosts::new();
-    drop((hosts.start(0, &[], "--wal-dir wal"), hosts.write(0)));
+    let member = hosts.start(0, &[], "--wal-dir wal");
+    hosts.write(0);
+    drop(member);
     fs::create_dir(hosts.path("wal")).and_then(|()| fs::write(hosts.path("wal/0.wal"), "")).unwrap();
     let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --wal-dir wal"));
     assert!(code == 2 && text.contains("holds the data of etcd") && !hosts.path("d").exists(), "{text}");
@@ -272,7 +295,7 @@ fn a_background_job_logs_to_its_file_and_stops_at_sigint() {
     let mut shell = Command::new("sh");
     let flags =
         format!("--listen-client-urls {clients} --advertise-client-urls {clients} {}", hosts.plain_peer_flags(0));
-    clean(&mut shell);
+    clean_environment(&mut shell);
     shell.args(["-c", &format!("trap '' INT; exec \"$0\" etcd {flags} --log-outputs m0.log"), IOS]);
     let mut member = Process::start(shell.current_dir(&hosts.root));
     hosts.write(0);

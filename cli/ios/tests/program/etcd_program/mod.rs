@@ -1,11 +1,11 @@
-//! The program under the name `etcd`.
+//! Tests the binary when it is started under the name `etcd`, in which case it accepts etcd's flags.
 
 mod flags;
 
 use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
-    clean, code_and_text, eventually,
+    clean_environment, code_and_text, eventually,
     http::{get, send_request, serves_no_data},
     unique_loopback_address,
 };
@@ -25,10 +25,11 @@ use std::{
 };
 
 const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
-const OPENS: &str = "\"starting\"";
+const STARTING_LOG_TEXT: &str = "\"starting\"";
 const READY: &str = "ready to serve client requests";
 
-/// Members with one certificate for everything. Each also serves plaintext, at [`Hosts::plain`].
+/// Three hosts on which a test starts members. They share one certificate for both clients and peers. Each member also
+/// serves clients without TLS, at [`Hosts::plain`].
 struct Hosts {
     root: tempfile::TempDir,
     hosts: [Ipv4Addr; 3],
@@ -49,7 +50,7 @@ impl Hosts {
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(IOS);
-        clean(&mut command);
+        clean_environment(&mut command);
         command.args(line.split_whitespace()).current_dir(&self.root);
         command
     }
@@ -58,21 +59,22 @@ impl Hosts {
         format!("https://{}:7100", self.hosts[member])
     }
 
+    /// The address at which a member serves clients without TLS.
     fn plain(&self, member: usize) -> SocketAddr {
         (self.hosts[member], 7300).into()
     }
 
-    /// `cluster` lists the members of `--initial-cluster`.
-    fn start(&self, member: usize, cluster: &[usize], more: &str) -> Process {
+    /// Starts a member with etcd's flags. `cluster` lists the members of `--initial-cluster`.
+    fn start(&self, member: usize, cluster: &[usize], extra_flags: &str) -> Process {
         let host = self.hosts[member];
         let peer = self.peer_url(member);
-        let cluster: Vec<_> = cluster.iter().map(|it| format!("m{it}={}", self.peer_url(*it))).collect();
+        let cluster: Vec<_> = cluster.iter().map(|peer_id| format!("m{peer_id}={}", self.peer_url(*peer_id))).collect();
         let mut command = self.command(&format!(
             "--name m{member} --initial-cluster={} --initial-advertise-peer-urls {peer} \
              --listen-peer-urls https://{host}:7101,{peer} --advertise-client-urls https://{host}:7200 \
              --listen-client-urls https://{host}:7200,http://{host}:7300,unix://m{member}.sock \
              --cert-file cert --key-file key --trusted-ca-file ca \
-             --peer-cert-file cert --peer-key-file key --peer-trusted-ca-file ca {more}",
+             --peer-cert-file cert --peer-key-file key --peer-trusted-ca-file ca {extra_flags}",
             cluster.join(",")
         ));
         command.envs(self.variables.iter().copied());
@@ -84,8 +86,8 @@ impl Hosts {
         fs::read_to_string(self.path(&format!("m{member}.log"))).unwrap()
     }
 
-    fn await_log(&self, member: usize, words: &str) {
-        eventually(&format!("m{member} logs {words:?}"), || self.log(member).contains(words));
+    fn await_log(&self, member: usize, text: &str) {
+        eventually(&format!("m{member} logs {text:?}"), || self.log(member).contains(text));
     }
 
     fn write(&self, member: usize) {
@@ -104,10 +106,10 @@ impl Hosts {
         assert!(serves_no_data(self.plain(member)));
     }
 
-    /// Adds a voter through the member `at`.
-    fn add(&self, at: usize, member: usize) -> Process {
-        self.call(at, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, self.peer_url(member)));
-        let process = self.start(member, &[at, member], "--initial-cluster-state existing");
+    /// Adds `member` as a voter by a request to `existing_member`, starts it, and waits until it is ready.
+    fn add(&self, existing_member: usize, member: usize) -> Process {
+        self.call(existing_member, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, self.peer_url(member)));
+        let process = self.start(member, &[existing_member, member], "--initial-cluster-state existing");
         eventually("the member votes", || get(self.plain(member), "/readyz").0 == 200);
         process
     }
@@ -161,7 +163,7 @@ fn each_url_has_its_own_scheme() {
 }
 
 #[test]
-fn roles_and_zones_outlast_the_flags() {
+fn roles_and_zones_survive_a_restart_with_etcd_flags() {
     let hosts = Hosts::new();
     let start = || [0, 1, 2].map(|member| hosts.start(member, &[0, 1, 2], ""));
     let ios = |line: &str| {
@@ -184,26 +186,26 @@ fn roles_and_zones_outlast_the_flags() {
 }
 
 #[test]
-fn a_member_says_that_it_is_ready_only_once_it_serves() {
+fn member_reports_readiness_only_once_it_serves_requests() {
     let hosts = Hosts::new();
     let systemd = UnixDatagram::bind(hosts.path("notify")).unwrap();
     systemd.set_nonblocking(true).unwrap();
-    let is_told = || systemd.recv(&mut [0; 7]).is_ok();
-    let serves_after_the_line = |member| {
+    let is_systemd_notified = || systemd.recv(&mut [0; 7]).is_ok();
+    let assert_serves_once_ready = |member| {
         hosts.await_log(member, READY);
         assert_eq!(get(hosts.plain(member), "/health").0, 200);
-        eventually("systemd is told", is_told);
+        eventually("systemd is told", is_systemd_notified);
     };
-    // The second round restarts. The long timeout keeps a busy machine from causing an election.
+    // The second iteration restarts both members. The long timeout keeps a busy machine from causing an election.
     for _ in 0..2 {
         let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
         let _first = start(0);
         eventually("the member answers", || {
             send_request(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200
         });
-        assert!(!hosts.log(0).contains(READY) && !is_told());
+        assert!(!hosts.log(0).contains(READY) && !is_systemd_notified());
         let _second = start(1);
-        (0..2).for_each(serves_after_the_line);
+        (0..2).for_each(assert_serves_once_ready);
     }
 }
 
@@ -213,8 +215,8 @@ fn a_new_voter_is_ready_once_it_votes_and_a_learner_once_it_has_caught_up() {
     let _first = hosts.start(0, &[0], "");
     hosts.write(0);
     let _joined = [(1, true), (2, false)].map(|(member, is_learner)| {
-        let added = format!(r#"{{"peerURLs": ["{}"], "isLearner": {is_learner}}}"#, hosts.peer_url(member));
-        hosts.call(0, "cluster/member/add", &added);
+        let add_request = format!(r#"{{"peerURLs": ["{}"], "isLearner": {is_learner}}}"#, hosts.peer_url(member));
+        hosts.call(0, "cluster/member/add", &add_request);
         let process = hosts.start(member, &[0, member], "--initial-cluster-state existing");
         hosts.await_log(member, READY);
         let read = format!(r#"{{"key": "YQ==", "serializable": {is_learner}}}"#);
@@ -257,7 +259,9 @@ fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_rejected() {
         hosts.await_log(0, " member remove 1");
         process
     };
-    drop((start_empty("new"), hosts.await_quarantine(0)));
+    let quarantined_member = start_empty("new");
+    hosts.await_quarantine(0);
+    drop(quarantined_member);
     let _waiting = start_empty("existing");
 
     hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
@@ -272,12 +276,12 @@ fn learners_join_as_with_kubeadm_and_outlive_the_first_member() {
     let start = |member| hosts.start(member, &[0, 1, 2][member..], "--initial-cluster-state existing");
     let joined = [1, 0].map(|member| {
         let learner = format!(r#"{{"peerURLs": ["{}"], "isLearner": true}}"#, hosts.peer_url(member));
-        let added = hosts.call(2, "cluster/member/add", &learner);
+        let add_response = hosts.call(2, "cluster/member/add", &learner);
         let interrupted = start(member);
         hosts.call(member, "maintenance/status", "{}");
         drop(interrupted);
         let process = start(member);
-        hosts.call(2, "cluster/member/promote", &format!(r#"{{"ID": {}}}"#, added["member"]["ID"]));
+        hosts.call(2, "cluster/member/promote", &format!(r#"{{"ID": {}}}"#, add_response["member"]["ID"]));
         hosts.call(member, "kv/put", r#"{"key": "YQ=="}"#);
         process
     });
@@ -286,9 +290,13 @@ fn learners_join_as_with_kubeadm_and_outlive_the_first_member() {
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let list = hosts.call(0, "cluster/member/list", "{}");
     for member in 0..3 {
-        let listed = &list["members"][2 - member];
-        let given = [format!("m{member}"), hosts.peer_url(member), format!("https://{}:7200", hosts.hosts[member])];
-        assert_eq!([&listed["name"], &listed["peerURLs"][0], &listed["clientURLs"][0]], given.each_ref(), "{list}");
+        let listed_member = &list["members"][2 - member];
+        let expected = [format!("m{member}"), hosts.peer_url(member), format!("https://{}:7200", hosts.hosts[member])];
+        assert_eq!(
+            [&listed_member["name"], &listed_member["peerURLs"][0], &listed_member["clientURLs"][0]],
+            expected.each_ref(),
+            "{list}"
+        );
     }
 }
 
@@ -313,31 +321,32 @@ fn a_restored_state_is_rejected_with_the_flags_of_a_joiner() {
 }
 
 #[test]
-fn checks_of_certificates_are_rejected_without_tls() {
-    let of_peers = ["client-cert-auth", "cert-allowed-cn a", "cert-allowed-hostname a", "crl-file a"];
-    let of_peers = of_peers.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));
-    let of_clients = ["client-cert-auth", "client-crl-file a", "client-cert-allowed-hostname a"].map(String::from);
-    for flag in of_peers.into_iter().chain(of_clients) {
+fn certificate_verification_flags_are_rejected_without_tls() {
+    let peer_flags = ["client-cert-auth", "cert-allowed-cn a", "cert-allowed-hostname a", "crl-file a"];
+    let peer_flags = peer_flags.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));
+    let client_flags = ["client-cert-auth", "client-crl-file a", "client-cert-allowed-hostname a"].map(String::from);
+    for flag in peer_flags.into_iter().chain(client_flags) {
         let (code, text) = code_and_text(&mut Hosts::new().command(&format!("etcd --{flag}")));
         assert!(code == 2 && text.contains("would check nobody"), "{text}");
     }
 }
 
 #[test]
-fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
+fn peer_url_can_change_to_https_only_after_a_restart_with_tls() {
     let hosts = Hosts::new();
     let plain = |member| hosts.peer_url(member).replace("https", "http");
-    let before = [0, 1].map(|member| {
+    let plaintext_members = [0, 1].map(|member| {
         let url = plain(member);
-        let all = format!("m0={},m1={}", plain(0), plain(1));
-        let flags = format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {all}");
+        let initial_cluster = format!("m0={},m1={}", plain(0), plain(1));
+        let flags =
+            format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {initial_cluster}");
         hosts.start(member, &[], &format!("{flags} --peer-cert-file="))
     });
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));
     let rejection = send_request(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
     assert!(String::from_utf8_lossy(&rejection).contains("without TLS"));
-    drop(before);
+    drop(plaintext_members);
     let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
     hosts.call(1, "cluster/member/update", &update);
 }
@@ -363,7 +372,7 @@ fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url(
     hosts.hosts[1] = new_host;
     let start = |dir| hosts.start(1, &[1], &format!("--peer-cert-file {dir}/cert --peer-key-file {dir}/key"));
     for dir in ["other-name", "other-address"] {
-        // The log of a new process has no earlier refusals.
+        // Restart m0 as well, so that its log contains no rejections from the previous iteration.
         drop(first);
         let _moved = start(dir);
         first = hosts.start(0, &[0], "");
@@ -401,10 +410,14 @@ fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
     assert_eq!([0, 1].map(|member| hosts.writes(member)), [0, 1]);
     drop(resumed);
 
-    drop((start_empty(""), hosts.await_quarantine(0)));
-    // After its removal nobody dials it, but silence ends no quarantine.
+    let quarantined_member = start_empty("");
+    hosts.await_quarantine(0);
+    drop(quarantined_member);
+    // After its removal, no peer connects to the member anymore. It must stay quarantined nevertheless.
     hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
-    drop((hosts.start(0, &[0], ""), hosts.await_quarantine(0)));
+    let removed_member = hosts.start(0, &[0], "");
+    hosts.await_quarantine(0);
+    drop(removed_member);
     let add = format!("member add m0 --peer-urls={}", hosts.peer_url(0));
     assert!(quoted_command(&hosts.log(0), "member remove").ends_with("member remove 1"));
     assert!(quoted_command(&hosts.log(0), "member add").ends_with(&add));
@@ -413,22 +426,25 @@ fn a_member_that_conflicts_with_an_existing_cluster_resumes_or_joins() {
 }
 
 #[test]
-fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_day() {
+fn new_cluster_yields_to_an_older_one_only_with_the_same_member_name_and_on_its_first_day() {
     let hosts = Hosts::new();
-    drop((hosts.start(0, &[0], ""), hosts.add(0, 1)));
+    let first = hosts.start(0, &[0], "");
+    let second = hosts.add(0, 1);
+    drop(first);
+    drop(second);
     for (name, is_old) in [("m0", false), ("other", false), ("m0", true)] {
         fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
         let flags = format!("--name {name} --data-dir m0.etcd --initial-cluster {name}={}", hosts.peer_url(0));
-        let mut founder = hosts.start(0, &[], &flags);
+        let mut bootstrap_member = hosts.start(0, &[], &flags);
         hosts.write(0);
         if is_old {
-            drop(founder);
+            drop(bootstrap_member);
             let file = hosts.path("m0.etcd/member/ios/metadata");
-            let stored = Metadata::decode(&fs::read(&file).unwrap()).unwrap();
-            fs::write(file, Metadata { founded_at: Some(UnixTime(0)), ..stored }.encode()).unwrap();
-            founder = hosts.start(0, &[], &flags);
+            let metadata = Metadata::decode(&fs::read(&file).unwrap()).unwrap();
+            fs::write(file, Metadata { founded_at: Some(UnixTime(0)), ..metadata }.encode()).unwrap();
+            bootstrap_member = hosts.start(0, &[], &flags);
         }
-        let _members = (founder, hosts.start(1, &[], ""));
+        let _members = (bootstrap_member, hosts.start(1, &[], ""));
         if name == "m0" && !is_old {
             hosts.await_quarantine(0);
         } else {
@@ -439,7 +455,7 @@ fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_d
 }
 
 #[test]
-fn force_new_cluster_acts_once_and_never_at_all_members() {
+fn force_new_cluster_takes_effect_once_and_is_rejected_if_all_members_have_it() {
     let hosts = Hosts::new();
     let force = "--force-new-cluster";
     let start = |member, flags| hosts.start(member, &[0, 1, 2], flags);
@@ -450,17 +466,25 @@ fn force_new_cluster_acts_once_and_never_at_all_members() {
         assert_eq!([0, 1, 2].map(size), [3; 3]);
     }
     (0..3).for_each(|member| hosts.await_log(member, "--force-new-cluster is refused"));
-    drop((start(2, force), hosts.await_log(2, "start once without it")));
-    drop((start(2, ""), hosts.await_log(2, OPENS)));
+    let process = start(2, force);
+    hosts.await_log(2, "start once without it");
+    drop(process);
+
+    let process = start(2, "");
+    hosts.await_log(2, STARTING_LOG_TEXT);
+    drop(process);
     let survivor = start(2, force);
     assert!(size(2) == 1 && hosts.writes(2) >= 6);
-    drop((start(0, ""), hosts.await_quarantine(0)));
+    let process = start(0, "");
+    hosts.await_quarantine(0);
+    drop(process);
     fs::remove_dir_all(hosts.path("m0.etcd/member")).unwrap();
-    drop((hosts.add(2, 0), survivor));
+    drop(hosts.add(2, 0));
+    drop(survivor);
 
-    // The flag was left in place, and the peer is down.
+    // The operator has left the flag in place, and the peer is down. The flag must not take effect a second time.
     let _survivor = start(2, force);
-    hosts.await_log(2, OPENS);
+    hosts.await_log(2, STARTING_LOG_TEXT);
     let _peer = start(0, "");
     hosts.write(0);
     assert_eq!(size(2), 2);
@@ -499,12 +523,12 @@ fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
 }
 
 #[test]
-fn other_files_stay_beside_the_directory_member_which_can_be_swapped() {
+fn member_directory_can_be_swapped_and_other_files_are_untouched() {
     let hosts = Hosts::new();
-    let neighbours = [".profile", "identity", "log", "snap", "snapshot.db"];
+    let other_files = [".profile", "identity", "log", "snap", "snapshot.db"];
     let path = |name: &str| hosts.path("m0.etcd").join(name);
     fs::create_dir_all(path("lost+found")).unwrap();
-    neighbours.iter().for_each(|name| fs::write(path(name), name).unwrap());
+    other_files.iter().for_each(|name| fs::write(path(name), name).unwrap());
     let first = hosts.start(0, &[0], "");
     hosts.write(0);
     for line in [&format!("backup saved --endpoints {}", hosts.plain(0)), "restore saved --data new --for-etcd"] {
@@ -512,12 +536,14 @@ fn other_files_stay_beside_the_directory_member_which_can_be_swapped() {
     }
     hosts.write(0);
     drop(first);
-    for (aside, replacement, writes) in [("member.bak", "../new/member", 1), ("restored", "member.bak", 2)] {
-        fs::rename(path("member"), path(aside)).and_then(|()| fs::rename(path(replacement), path("member"))).unwrap();
+    for (backup_name, replacement, writes) in [("member.bak", "../new/member", 1), ("restored", "member.bak", 2)] {
+        fs::rename(path("member"), path(backup_name))
+            .and_then(|()| fs::rename(path(replacement), path("member")))
+            .unwrap();
         let _member = hosts.start(0, &[0], "");
         assert_eq!(hosts.writes(0), writes);
     }
-    assert_eq!(neighbours.map(|name| fs::read_to_string(path(name)).unwrap()), neighbours);
+    assert_eq!(other_files.map(|name| fs::read_to_string(path(name)).unwrap()), other_files);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! TLS on client ports: which clients are accepted, when they are disconnected, and which errors they see.
 
 use super::{
-    Protocol, assert_ends, frame, is_served_in_plain, issue_certificate, relay, run, secure, start_secure,
+    Protocol, assert_closed, enable_tls, frame, is_served_in_plaintext, issue_certificate, relay, run, start_secure,
     try_protocol, try_protocol_on,
 };
 use crate::fixture::{
@@ -25,9 +25,9 @@ fn native() -> Protocol {
 }
 
 #[test]
-fn init_advises_adding_the_tls_table_only_if_the_configuration_lacks_it() {
+fn init_suggests_adding_the_tls_table_only_if_the_configuration_lacks_it() {
     let cluster = Cluster::prepare(1, "");
-    for (arguments, advice) in [
+    for (arguments, hint) in [
         ("--dir first", "Add the printed table to ios.toml"),
         (">> ios.toml", "The table [tls] in ios.toml names these files"),
         ("--dir second", "ios.toml has a table [tls] already"),
@@ -35,7 +35,7 @@ fn init_advises_adding_the_tls_table_only_if_the_configuration_lacks_it() {
     ] {
         run(&cluster, &format!("ios tls init --config ios.toml {arguments} 2> notices"));
         let notices = std::fs::read_to_string(cluster.root.path().join("notices")).unwrap();
-        assert!(notices.contains(advice), "{arguments}: {notices}");
+        assert!(notices.contains(hint), "{arguments}: {notices}");
     }
 }
 
@@ -55,7 +55,7 @@ fn days_option_sets_the_expiry_date_of_a_certificate() {
 #[test]
 fn all_client_ports_and_protocols_require_a_valid_certificate() {
     let mut cluster = Cluster::prepare(1, "");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls init --dir tls/other");
     issue_certificate(&cluster, "ca", "good", 0, |_| ());
     issue_certificate(&cluster, "ca", "expired", 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
@@ -70,35 +70,36 @@ fn all_client_ports_and_protocols_require_a_valid_certificate() {
         for protocol in &protocols {
             let is_served = |files| try_protocol(&cluster, address, protocol, files).is_some();
             assert!(is_served(Some("good")) && is_served(Some("users/root")), "{address} {}", protocol.0);
-            assert!(!is_served(None) && !is_served_in_plain(address, protocol), "{address} {}", protocol.0);
-            for bad in ["other/users/root", "expired", "users/gone", "n0/member", "n0/peer"] {
-                assert!(!is_served(Some(bad)), "{address} {} {bad}", protocol.0);
+            assert!(!is_served(None) && !is_served_in_plaintext(address, protocol), "{address} {}", protocol.0);
+            for invalid_certificate in ["other/users/root", "expired", "users/gone", "n0/member", "n0/peer"] {
+                assert!(!is_served(Some(invalid_certificate)), "{address} {} {invalid_certificate}", protocol.0);
             }
         }
     }
 }
 
 #[test]
-fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
+fn connection_is_closed_when_its_certificate_expires_or_is_revoked() {
     // Connections must behave alike whether worker threads or the node's own thread serve them.
     for threads in [0, 2] {
         let cluster = start_secure(1, &format!("[node]\nthreads = {threads}\n"));
         run(&cluster, "ios tls issue billing");
-        issue_certificate(&cluster, "ca", "brief", 0, |it| {
-            it.not_after = (SystemTime::now() + Duration::from_secs(3)).into()
+        issue_certificate(&cluster, "ca", "brief", 0, |params| {
+            params.not_after = (SystemTime::now() + Duration::from_secs(3)).into()
         });
         let open = |files| try_protocol(&cluster, cluster.client_address(0), &native(), Some(files));
-        let [brief, billing, mut root] = ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
-        assert_ends(brief, "an expired certificate");
+        let [short_lived, billing, mut root] =
+            ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
+        assert_closed(short_lived, "an expired certificate");
         // Update the revocation list as Kubernetes updates a volume: by swapping a symbolic link.
         run(&cluster, "cd tls; mkdir next; cp -r authority trust next; mv trust old; ln -s old trust");
         run(&cluster, "cd tls; ios tls revoke billing --dir next; ln -s next/trust t; mv -T t trust");
-        assert_ends(billing, "a revoked certificate");
+        assert_closed(billing, "a revoked certificate");
         assert!(open("users/billing").is_none());
         // The connection of `root` must still work. `try_protocol` has read one byte of the first response, so drain
         // the rest. Then send the request again, and expect a response of the same length.
-        let first = root.read(&mut [0; 4096]).unwrap();
-        root.write_all(&native().1).and_then(|()| root.read_exact(&mut vec![0; first + 1])).unwrap();
+        let remaining_length = root.read(&mut [0; 4096]).unwrap();
+        root.write_all(&native().1).and_then(|()| root.read_exact(&mut vec![0; remaining_length + 1])).unwrap();
     }
 }
 
@@ -106,10 +107,12 @@ fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
 fn plaintext_clients_are_served_and_counted_until_tls_is_required() {
     for (mode, scheme) in [("accept", "http"), ("prefer", "https")] {
         let mut cluster = Cluster::prepare(1, "");
-        secure(&mut cluster);
+        enable_tls(&mut cluster);
         cluster.start_member_with_setup(0, &format!("export IOS_TLS_CLIENTS={mode}"));
         let address = cluster.client_address(cluster.leader());
-        assert!(is_served_in_plain(address, &native()) && try_protocol(&cluster, address, &native(), None).is_none());
+        assert!(
+            is_served_in_plaintext(address, &native()) && try_protocol(&cluster, address, &native(), None).is_none()
+        );
         assert!(get(address, "/metrics").1.contains("\nios_client_plaintext_connections_total 2\n"));
         let members = send_request(address, "POST /v3/cluster/member/list", "", b"{}").2;
         assert!(String::from_utf8(members).unwrap().contains(&format!("{scheme}://{}", cluster.etcd_address(0))));
@@ -125,7 +128,8 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
     let setup = format!("export IOS_TLS_CERTIFICATE={root}/cert IOS_TLS_KEY={root}/key IOS_METRICS={metrics}");
     cluster.use_tls(["ca", "cert", "key"]);
     cluster.start_member_with_setup(0, &setup);
-    // Without TLS: a poll that times out in its handshake would be counted too.
+    // Poll the metrics port, which has no TLS, because a poll that timed out in its handshake would count as a failed
+    // handshake too.
     eventually("the member is ready", || get(metrics, "/readyz").0 == 200);
     drop(connect(cluster.etcd_address(0)));
     for _ in 0..100 {
@@ -152,7 +156,7 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
     let other_name = SocketAddr::from((unique_loopback_address(), 7200));
     let _capture = relay(other_name, cluster.client_address(0));
     let endpoint = cluster.client_address(cluster.leader());
-    let plain = without_tls.client_address(without_tls.leader());
+    let plaintext_endpoint = without_tls.client_address(without_tls.leader());
     for (options, expected) in [
         (format!("https://{endpoint} --cacert ca --cert cert --cert-key key"), (3, "")),
         (format!("https://{endpoint}"), (2, "needs --cacert")),
@@ -160,7 +164,7 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
         (format!("{endpoint} --cacert ca"), (6, "it requires a client certificate")),
         (format!("{endpoint} --cacert outsider/trust/ca.crt"), (6, "is not in this client's CA file")),
         (format!("{other_name} --cacert ca --cert cert --cert-key key"), (6, "not valid for name")),
-        (format!("{plain} --cacert ca"), (6, "it does not speak TLS")),
+        (format!("{plaintext_endpoint} --cacert ca"), (6, "it does not speak TLS")),
     ] {
         let mut get = without_tls.command(&["get", "a", "--timeout", "15s"]);
         get.arg("--endpoints");
@@ -173,21 +177,21 @@ fn commands_verify_the_server_certificate_and_explain_tls_errors() {
 fn non_loopback_listener_needs_tls_or_insecure_opt_in() {
     for variable in ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD"] {
         let mut cluster = Cluster::prepare(1, "");
-        let everywhere = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
-        let start = |cluster: &mut Cluster, more: &str| {
+        let wildcard_address = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
+        let start = |cluster: &mut Cluster, extra_variables: &str| {
             let earlier_starts = cluster.log(0).matches("taking requests").count();
-            cluster.start_member_with_setup(0, &format!("export {variable}={everywhere} {more}"));
+            cluster.start_member_with_setup(0, &format!("export {variable}={wildcard_address} {extra_variables}"));
             earlier_starts
         };
-        let assert_starts = |cluster: &mut Cluster, more| {
-            let before = start(cluster, more);
+        let assert_starts = |cluster: &mut Cluster, extra_variables| {
+            let before = start(cluster, extra_variables);
             eventually("it leads", || cluster.log(0).matches("taking requests").count() > before);
             cluster.kill(0);
         };
         start(&mut cluster, "");
         assert_eq!(cluster.wait(0), Some(2), "{variable}");
         let log = cluster.log(0);
-        assert!(log.contains(&format!("on {everywhere} without requiring TLS")), "{log}");
+        assert!(log.contains(&format!("on {wildcard_address} without requiring TLS")), "{log}");
         assert_starts(&mut cluster, "IOS_TLS_INSECURE=true");
         run(&cluster, log.lines().find(|line| line.contains(" tls init ")).unwrap());
         assert_starts(&mut cluster, "");
@@ -215,7 +219,7 @@ fn new_connection_must_finish_its_handshake_before_it_evicts_an_authenticated_on
     };
     let mut unauthenticated = from_other_host();
     unauthenticated.write_all(b"this is no TLS").unwrap();
-    assert_ends(unauthenticated, "a connection without TLS");
+    assert_closed(unauthenticated, "a connection without TLS");
     assert_eq!(closed(), 0);
     let _user = try_protocol_on(&cluster, from_other_host(), &native(), Some("users/root")).unwrap();
     eventually("the authenticated connection from the other host evicts an older one", || closed() > 0);

@@ -1,11 +1,12 @@
 //! TLS between members: authentication, admission and removal of peers.
 
 use super::{
-    Protocol, assert_ends, frame, is_served_in_plain, issue_certificate, peer, run, secure, start_secure, try_protocol,
+    Protocol, assert_closed, enable_tls, frame, is_served_in_plaintext, issue_certificate, peer, run, start_secure,
+    try_protocol,
 };
 use crate::fixture::{
     Cluster, TIMEOUT, code_and_text, connect, eventually,
-    members::{listed, voters},
+    members::{members_with_role, voters},
 };
 use iosdb_core::message::{Body, ClientRequest};
 use rcgen::date_time_ymd;
@@ -27,20 +28,22 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
     let address = cluster.peer_address(0);
     let link = |id, files| try_protocol(&cluster, address, &peer(id), files);
     assert!(link(2, Some("good")).is_some() && link(2, Some("n2/peer")).is_some());
-    assert!(link(2, None).is_none() && !is_served_in_plain(address, &peer(2)));
-    for bad in ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"] {
-        assert!(link(2, Some(bad)).is_none(), "{bad}");
+    assert!(link(2, None).is_none() && !is_served_in_plaintext(address, &peer(2)));
+    for invalid_certificate in
+        ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"]
+    {
+        assert!(link(2, Some(invalid_certificate)).is_none(), "{invalid_certificate}");
     }
     assert!(link(7, Some("n2/peer")).is_none(), "a member's certificate must not work for another id");
     let request = frame(&ClientRequest::new(0, Body::Members));
-    assert!(!is_served_in_plain(address, &Protocol("ios", request)));
+    assert!(!is_served_in_plaintext(address, &Protocol("ios", request)));
     let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
     assert!(code == 6 && text.contains("no TLS connection"), "{text}");
 
     issue_certificate(&cluster, "peer-ca", "short-lived", 2, |params| {
         params.not_after = (SystemTime::now() + Duration::from_secs(3)).into();
     });
-    // An open link must end when its certificate expires or is revoked. The shell command `:` does nothing.
+    // An open link must be closed when its certificate expires or is revoked. The shell command `:` does nothing.
     for (files, shell_command) in [("short-lived", ":"), ("n2/peer", "ios tls revoke n2")] {
         let mut stream = link(2, Some(files)).unwrap();
         let started = Instant::now();
@@ -56,8 +59,8 @@ fn peer_link_needs_a_valid_certificate_for_the_member_host() {
 #[test]
 fn dialer_rejects_a_certificate_for_the_wrong_host() {
     let mut cluster = Cluster::prepare(2, "");
-    secure(&mut cluster);
-    // n0 presents the certificate of n1. n1 listens on a port that n0 does not know, so only n1 can dial. The refusal
+    enable_tls(&mut cluster);
+    // n0 presents the certificate of n1. n1 listens on a port that n0 does not know, so only n1 can dial. The rejection
     // must therefore come from the dialer's check.
     run(&cluster, "cp tls/n1/peer.* tls/n0/");
     cluster.start_member(0);
@@ -71,17 +74,17 @@ fn dialer_rejects_a_certificate_for_the_wrong_host() {
 fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_rejected() {
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let new = cluster.add_machine();
+    let new_member = cluster.add_machine();
     run(&cluster, "ios tls renew 3 --config ios.toml");
-    cluster.start_new_disk(new, &[]);
+    cluster.start_new_disk(new_member, &[]);
     eventually("all members refuse the new member", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
-    eventually("the new member logs why it waits", || cluster.log(new).contains("ios member reserve"));
+    eventually("the new member logs why it waits", || cluster.log(new_member).contains("ios member reserve"));
     eventually("the new member answers, but has applied nothing", || {
-        cluster.status(new).is_some_and(|status| status.applied.0 == 0)
+        cluster.status(new_member).is_some_and(|status| status.applied.0 == 0)
     });
-    assert!(listed(&cluster, &["learner"]).is_empty());
-    cluster.ios(&["member", "reserve", "3", "--peer", &cluster.peer_address(new).to_string()]);
-    eventually("the new member joins", || listed(&cluster, &["learner"]) == [new]);
+    assert!(members_with_role(&cluster, &["learner"]).is_empty());
+    cluster.ios(&["member", "reserve", "3", "--peer", &cluster.peer_address(new_member).to_string()]);
+    eventually("the new member joins", || members_with_role(&cluster, &["learner"]) == [new_member]);
     cluster.ios(&["member", "add", "3"]);
 
     cluster.ios(&["member", "remove", "2"]);
@@ -106,7 +109,7 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
 #[test]
 fn shared_ca_for_peers_and_clients_requires_peer_names() {
     let mut cluster = Cluster::prepare(2, "");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     for (name, id) in [("m0", 0), ("m1", 1), ("client", 1)] {
         issue_certificate(&cluster, "ca", name, id, |_| ());
     }
@@ -122,7 +125,7 @@ fn shared_ca_for_peers_and_clients_requires_peer_names() {
 #[test]
 fn automatic_replacement_needs_a_client_certificate() {
     let mut cluster = Cluster::prepare(1, "[node]\nreplace = 'auto'\n");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     cluster.start_member_with_setup(0, "unset IOS_CERT IOS_CERT_KEY");
     assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("asks the others as a client"));
 }
@@ -140,5 +143,5 @@ fn stalled_handshakes_are_closed_and_do_not_block_others() {
     let sockets: Vec<_> = sockets.collect();
     cluster.start_member(1);
     cluster.ios(&["put", "a", "1"]);
-    sockets.into_iter().for_each(|socket| assert_ends(socket, "a handshake that has stalled"));
+    sockets.into_iter().for_each(|socket| assert_closed(socket, "a handshake that has stalled"));
 }

@@ -7,7 +7,7 @@ mod renewal;
 mod with_users;
 mod whole_cluster;
 
-use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
+use crate::fixture::{Cluster, IOS, assert_success, clean_environment, connect};
 use iosdb_core::{
     DataDirectoryId, Incarnation, NodeId,
     message::{ClusterQueryMessage, Hello, PeerMessage},
@@ -30,27 +30,26 @@ const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/us
 /// Runs shell commands in the directory of a cluster. The commands can call `ios`.
 fn run(cluster: &Cluster, script: &str) {
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     shell.args(["-ec", &format!("ios() {{ '{IOS}' \"$@\"; }}\n{script}")]).current_dir(cluster.root.path());
     assert_success(&shell.output().unwrap());
 }
 
 /// Makes certificates for a cluster that has not started yet, and configures every port to require TLS.
-fn secure(cluster: &mut Cluster) {
+fn enable_tls(cluster: &mut Cluster) {
     run(cluster, "ios tls init --config ios.toml >> ios.toml");
     cluster.use_tls(ROOT_FILES);
 }
 
 fn start_secure(members: u8, settings: &str) -> Cluster {
     let mut cluster = Cluster::prepare(members, settings);
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     (0..members).for_each(|id| cluster.start_member(id));
     cluster.leader();
     cluster
 }
 
-/// Runs commands like [`run`], with the certificate of `root`. Every password prompt is answered with the word
-/// `marker`.
+/// Runs commands like [`run`], with the certificate of `root`. Every password prompt receives the password `marker`.
 fn run_as_root(cluster: &Cluster, script: &str) {
     let [ca, certificate, key] = ROOT_FILES;
     let variables =
@@ -88,7 +87,8 @@ fn frame(message: &impl Framed) -> Vec<u8> {
 struct Protocol(&'static str, Vec<u8>);
 
 impl Protocol {
-    /// Sends the opening message, and returns the first byte of the response. A peer introduces itself before that.
+    /// Sends the opening message, and returns the first byte of the response. In the peer protocol, a `Handshake`
+    /// message is exchanged first.
     fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
         if self.0 == "ios-peer" {
             stream.write_all(&frame(&PeerMessage::ClusterQuery(Box::new(ClusterQueryMessage::Handshake(
@@ -144,30 +144,38 @@ fn try_protocol_on(
     let client_files = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
     let config = client_config(&ca, client_files.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
     let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
-    let answer = protocol.open(&mut stream);
-    assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "no response, yet still open");
-    answer.ok().map(|_| stream)
+    let response = protocol.open(&mut stream);
+    assert!(
+        !response.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+        "no response, yet still open"
+    );
+    response.ok().map(|_| stream)
 }
 
 /// Whether the member responds to the first message of a protocol that is sent without TLS. A TLS alert does not count
 /// as a response.
-fn is_served_in_plain(address: SocketAddr, protocol: &Protocol) -> bool {
+fn is_served_in_plaintext(address: SocketAddr, protocol: &Protocol) -> bool {
+    // 0x15 is the content type of a TLS alert record.
     protocol.open(&mut connect(address)).is_ok_and(|first| first != 0x15)
 }
 
 /// Reads until the member closes the connection. Panics if the connection stays open and silent.
-fn assert_ends(mut stream: impl Read, what: &str) {
-    let end = std::io::copy(&mut stream, &mut std::io::sink());
-    assert!(!end.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {what}");
+fn assert_closed(mut stream: impl Read, description: &str) {
+    let result = std::io::copy(&mut stream, &mut std::io::sink());
+    assert!(!result.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {description}");
 }
 
-/// Forwards all connections from one address to another, until the process ends. Returns a growing record of the
+/// Forwards all connections from one address to another, until the process exits. Returns a growing record of the
 /// forwarded bytes, with one buffer for each direction of each connection.
 fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
     let listener = TcpListener::bind(from).unwrap();
     let capture = Arc::new(Mutex::new(Vec::<Vec<u8>>::new()));
     let copy = |capture: Arc<Mutex<Vec<Vec<u8>>>>, mut source: TcpStream, mut sink: TcpStream| {
-        let index = capture.lock().map(|mut all| (all.len(), all.push(Vec::new()))).unwrap().0;
+        let index = {
+            let mut buffers = capture.lock().unwrap();
+            buffers.push(Vec::new());
+            buffers.len() - 1
+        };
         let mut bytes = [0; 1 << 14];
         while let Ok(length @ 1..) = source.read(&mut bytes) {
             capture.lock().unwrap()[index].extend_from_slice(&bytes[..length]);

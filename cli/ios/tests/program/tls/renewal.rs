@@ -1,6 +1,6 @@
-//! The end of certificates: the warnings before it, the errors after it, and what a renewal keeps.
+//! Certificate expiry: the warnings before it, the errors after it, and what a renewal preserves.
 
-use super::{issue_certificate, run, secure};
+use super::{enable_tls, issue_certificate, run};
 use crate::fixture::{Cluster, code_and_text, eventually};
 use iosdb_net::tls::Description;
 use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -25,7 +25,7 @@ fn describe(cluster: &Cluster, file: &str) -> Description {
 }
 
 #[test]
-fn renewals_and_new_authorities_keep_users_hosts_and_lifetimes_but_not_the_revoked() {
+fn renewals_and_new_cas_keep_users_hosts_and_lifetimes_and_skip_revoked_certificates() {
     let mut cluster = Cluster::prepare(3, "");
     run(&cluster, "ios tls init --config ios.toml --host lb,old --domain a.b; ios tls issue ada --days 9");
     run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls revoke n2; rm -r tls/users tls/n?");
@@ -49,37 +49,37 @@ fn renewals_and_new_authorities_keep_users_hosts_and_lifetimes_but_not_the_revok
     run(&cluster, "rm -r tls/authority; ios tls list | grep 'ada .* valid'");
 }
 
-/// Makes the clients' authority, its revocation list and the certificate of `root` end tomorrow.
-fn age(cluster: &Cluster) {
+/// Makes the client CA, its revocation list and the certificate of `root` expire tomorrow.
+fn make_expire_tomorrow(cluster: &Cluster) {
     let tls = cluster.root.path().join("tls");
-    let end = (SystemTime::now() + Duration::from_secs(24 * 3600)).into();
+    let expiry = (SystemTime::now() + Duration::from_secs(24 * 3600)).into();
     let key = KeyPair::from_pem(&fs::read_to_string(tls.join("authority/ca.key")).unwrap()).unwrap();
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, describe(cluster, "tls/trust/ca.crt").expiry.name);
     ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    ca.not_after = end;
+    ca.not_after = expiry;
     fs::write(tls.join("trust/ca.crt"), ca.self_signed(&key).unwrap().pem()).unwrap();
     let list = CertificateRevocationListParams {
         this_update: ca.not_before,
-        next_update: end,
+        next_update: expiry,
         crl_number: 1.into(),
         issuing_distribution_point: None,
         revoked_certs: Vec::new(),
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
     fs::write(tls.join("trust/revoked.crl"), list.signed_by(&Issuer::new(ca, key)).unwrap().pem().unwrap()).unwrap();
-    issue_certificate(cluster, "ca", "root", 0, |it| {
-        it.not_after = end;
-        it.subject_alt_names = Vec::new();
+    issue_certificate(cluster, "ca", "root", 0, |params| {
+        params.not_after = expiry;
+        params.subject_alt_names = Vec::new();
     });
     run(cluster, "mv tls/root.* tls/users");
 }
 
 #[test]
-fn clients_authorities_and_revocation_lists_cause_warnings_until_they_are_renewed() {
+fn expiring_client_certificates_cas_and_revocation_lists_cause_warnings_until_renewed() {
     let mut cluster = Cluster::prepare(1, "");
-    secure(&mut cluster);
-    age(&cluster);
+    enable_tls(&mut cluster);
+    make_expire_tomorrow(&cluster);
     cluster.start_member(0);
     eventually("it serves", || ios(&cluster, "put a 1").contains("OK"));
     assert_prints(&cluster, "get a", &["root.crt: the certificate of the user root expires", "ca.crt: the certif"]);
@@ -94,10 +94,10 @@ fn clients_authorities_and_revocation_lists_cause_warnings_until_they_are_renewe
 #[test]
 fn an_expired_member_recovers_without_a_restart_and_each_rejection_has_its_own_hint() {
     let mut cluster = Cluster::prepare(1, "");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     run(&cluster, "ios tls issue gone; ios tls revoke gone");
     for name in ["n0/member", "expired"] {
-        issue_certificate(&cluster, "ca", name, 0, |it| it.not_after = date_time_ymd(2020, 1, 1));
+        issue_certificate(&cluster, "ca", name, 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
     }
     cluster.start_member(0);
     eventually("it answers", || {
@@ -133,8 +133,8 @@ fn a_renewal_touches_nothing_outside_its_directory() {
 fn interrupted_commands_are_listed_and_a_renewal_completes_them() {
     let cluster = Cluster::prepare(1, "");
     run(&cluster, "ios tls init --config ios.toml; ios tls issue bob; cp -r tls old; ios tls revoke bob");
-    for damage in ["cp old/trust/revoked.crl tls/trust", "rm tls/trust/revoked.crl"] {
-        run(&cluster, damage);
+    for interrupt_command in ["cp old/trust/revoked.crl tls/trust", "rm tls/trust/revoked.crl"] {
+        run(&cluster, interrupt_command);
         assert_prints(&cluster, "tls list", &["revocation unfinished", "may still work"]);
         run(&cluster, "ios tls renew; ios tls list | grep 'bob .* revoked'");
     }
@@ -146,10 +146,10 @@ fn interrupted_commands_are_listed_and_a_renewal_completes_them() {
 }
 
 #[test]
-fn a_number_names_a_user_before_a_member() {
+fn numeric_name_refers_to_a_user_if_one_exists_and_otherwise_to_a_member() {
     let cluster = Cluster::prepare(3, "");
     run(&cluster, "ios tls init --config ios.toml; ios tls issue 1");
-    for (name, made) in [("1", "users/1.crt"), ("n1", "member n1"), ("2", "member n2")] {
-        assert_prints(&cluster, &format!("tls renew {name}"), &[made]);
+    for (name, expected_text) in [("1", "users/1.crt"), ("n1", "member n1"), ("2", "member n2")] {
+        assert_prints(&cluster, &format!("tls renew {name}"), &[expected_text]);
     }
 }

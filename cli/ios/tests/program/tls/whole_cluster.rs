@@ -1,11 +1,11 @@
 //! A whole cluster with TLS: all commands and clients, captured network traffic, and changes to the TLS setup under
 //! load.
 
-use super::{ROOT_FILES, relay, run, run_as_root, secure, start_secure};
+use super::{ROOT_FILES, enable_tls, relay, run, run_as_root, start_secure};
 use crate::fixture::{
     Cluster, TIMEOUT, assert_success, code_and_text,
     dev::Dev,
-    doctor::{SLOW_ELECTIONS, send_request},
+    doctor::{SLOW_ELECTIONS, run_with_json_output},
     eventually, eventually_within,
 };
 use iosdb_client::{
@@ -41,7 +41,8 @@ fn commands_and_rust_clients_keep_tls_when_redirected_to_the_leader() {
         "status",
         "health --wait",
         "member ls",
-        // A change of settings causes an election, and a leader refuses transfers in its first moments.
+        // The transfer comes first, because a change of settings causes an election, and a leader rejects transfers
+        // right after its election.
         "transfer",
         "cluster set window=32",
         "cluster show",
@@ -90,7 +91,7 @@ fn is_value_seen(has_tls: bool) -> [bool; 2] {
         Vec::from_iter(cluster.addresses.iter().map(|host| relay((*host, port + 1).into(), (*host, port).into())))
     });
     if has_tls {
-        secure(&mut cluster);
+        enable_tls(&mut cluster);
     }
     (0..3).for_each(|id| cluster.start_member(id));
     cluster.ios(&["put", "a", VALUE]);
@@ -181,17 +182,17 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
             assert_eq!(cluster.wait(id), Some(0));
             cluster.start_member_with_setup(id, &format!("export IOS_TLS_CLIENTS={mode} IOS_TLS_PEERS={mode}"));
             eventually("the restarted member has rejoined", || {
-                cluster.status(id).is_some_and(|it| it.leader.is_some() && it.reachable.len() == 3)
+                cluster.status(id).is_some_and(|status| status.leader.is_some() && status.reachable.len() == 3)
             });
         }
     };
-    let plain = Load::start(&cluster, None);
+    let plaintext_load = Load::start(&cluster, None);
     run(&cluster, "ios tls init --config ios.toml >> ios.toml");
-    restart_with(&mut cluster, &plain, "accept");
+    restart_with(&mut cluster, &plaintext_load, "accept");
     cluster.use_tls(ROOT_FILES);
     let load = Load::start(&cluster, cluster.tls());
     restart_with(&mut cluster, &load, "prefer");
-    let plain_writes = plain.stop();
+    let plain_writes = plaintext_load.stop();
     restart_with(&mut cluster, &load, "require");
 
     let reloads = |id| cluster.log(id).matches("new connections use the renewed certificates").count();
@@ -211,17 +212,22 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
     let writes = plain_writes + load.stop();
     assert_eq!(cluster.ios(&["get", "count"]), format!("{writes}\n"));
     cluster.ios(&["health", "--wait"]);
-    let mut old = cluster.command(&["get", "count", "--cert", "root.crt", "--cert-key", "root.key"]);
-    assert!(code_and_text(old.current_dir(cluster.root.path())).1.contains("refuses this client's certificate"));
+    let mut get_with_old_certificate =
+        cluster.command(&["get", "count", "--cert", "root.crt", "--cert-key", "root.key"]);
+    assert!(
+        code_and_text(get_with_old_certificate.current_dir(cluster.root.path()))
+            .1
+            .contains("refuses this client's certificate")
+    );
 }
 
 #[test]
 fn doctor_reports_insecure_settings() {
     let mut cluster = Cluster::prepare(1, "");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     cluster.start_member(0);
     cluster.leader();
-    let (checks, code) = send_request(&cluster, &["doctor", "--security"]);
+    let (checks, code) = run_with_json_output(&cluster, &["doctor", "--security"]);
     assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "error", "{checks:?}");
     run_as_root(&cluster, "ios user add root; ios auth enable");
     cluster.kill(0);
@@ -230,7 +236,7 @@ fn doctor_reports_insecure_settings() {
         cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
         // Without `client_ca`, clients can authenticate only by password.
         cluster.ios(&["health", "--wait", "--user", "root:marker"]);
-        let (checks, code) = send_request(&cluster, &["doctor", "--security", "--user", "root:marker"]);
+        let (checks, code) = run_with_json_output(&cluster, &["doctor", "--security", "--user", "root:marker"]);
         cluster.kill(0);
         let failed = checks.iter().filter(|check| check["result"] != "ok").map(|check| check["cis"].as_str().unwrap());
         let mut failed: Vec<&str> = failed.collect();
@@ -242,13 +248,13 @@ fn doctor_reports_insecure_settings() {
     };
     assert_eq!(failed_checks(":"), "");
     assert_eq!(failed_checks("export IOS_TLS_CLIENTS=prefer IOS_TLS_PEERS=prefer"), "2.1; 2.2; 2.4, 2.5");
-    let one_ca = "cat tls/trust/ca.crt >> tls/trust/peer-ca.crt; echo 'peer_names = [\"n0\"]' >> ios.toml";
-    assert_eq!(failed_checks(one_ca), "2.7");
-    let careless = "sed -i /client_ca/d ios.toml; chmod g+r n0 tls/n0/peer.key";
-    assert_eq!(failed_checks(careless), "2.2; 1.1.11; 1.1.21");
+    let shared_ca_setup = "cat tls/trust/ca.crt >> tls/trust/peer-ca.crt; echo 'peer_names = [\"n0\"]' >> ios.toml";
+    assert_eq!(failed_checks(shared_ca_setup), "2.7");
+    let insecure_setup = "sed -i /client_ca/d ios.toml; chmod g+r n0 tls/n0/peer.key";
+    assert_eq!(failed_checks(insecure_setup), "2.2; 1.1.11; 1.1.21");
     cluster.start_member(0);
     cluster.ios(&["health", "--wait", "--user", "root:marker"]);
     cluster.ios(&["member", "reserve", "3", "--peer", "host:1", "--user", "root:marker"]);
-    let (checks, _) = send_request(&cluster, &["doctor", "--security", "--user", "root:marker"]);
+    let (checks, _) = run_with_json_output(&cluster, &["doctor", "--security", "--user", "root:marker"]);
     assert!(checks.iter().any(|check| check["why"].as_str().unwrap().ends_with("ios member remove 3")));
 }

@@ -1,13 +1,14 @@
-//! TLS and users together: how clients authenticate, and which rights members and tools need once authentication is on.
+//! TLS and users together: how clients authenticate, and which permissions members and tools need once authentication
+//! is on.
 //!
 //! A user that is added without `--no-password` gets the password `marker` (see `run_as_root`).
 
-use super::{ROOT_FILES, issue_certificate, run, run_as_root, secure, start_secure};
+use super::{ROOT_FILES, enable_tls, issue_certificate, run, run_as_root, start_secure};
 use crate::fixture::{
-    Cluster, IOS, assert_success, clean, code_and_text,
+    Cluster, IOS, assert_success, clean_environment, code_and_text,
     dev::Dev,
     eventually,
-    members::{listed, voters},
+    members::{members_with_role, voters},
 };
 use rustix::process::Signal;
 use std::{fs, process::Command};
@@ -62,7 +63,7 @@ fn password_takes_precedence_over_client_certificate() {
 #[test]
 fn member_certificate_does_not_authenticate_a_user_of_the_same_name() {
     let mut cluster = Cluster::prepare(1, "");
-    secure(&mut cluster);
+    enable_tls(&mut cluster);
     // One CA signs both certificates, but only `m0` is listed as the name of a member.
     ["m0", "other"].into_iter().for_each(|name| issue_certificate(&cluster, "ca", name, 0, |_| ()));
     run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
@@ -94,7 +95,8 @@ fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
     let lost = (leader + 1) % 3;
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
-    let sees_loss = |id| cluster.status(id).is_some_and(|status| status.reachable.iter().all(|it| it.0 != lost));
+    let sees_loss =
+        |id| cluster.status(id).is_some_and(|status| status.reachable.iter().all(|member| member.0 != lost));
     eventually("no member reaches the lost member", || (0..3).filter(|id| *id != lost).all(sees_loss));
     (lost, cluster.client_address(leader).to_string())
 }
@@ -105,13 +107,13 @@ fn a_disk_is_replaced_with_the_certificate_of_its_member_and_any_user() {
     let (lost, endpoint) = lose_a_disk(&mut cluster);
     let user = as_user(&cluster, "eve");
     let options = ["--join", &endpoint, "--replace"];
-    let other = cluster.root.path().join(format!("tls/n{}/peer", (lost + 1) % 3));
-    let files = format!("IOS_TLS_PEER_CERTIFICATE={0}.crt IOS_TLS_PEER_KEY={0}.key", other.display());
-    cluster.launch(lost, &format!("{user} {files}"), &options);
+    let other_certificate = cluster.root.path().join(format!("tls/n{}/peer", (lost + 1) % 3));
+    let files = format!("IOS_TLS_PEER_CERTIFICATE={0}.crt IOS_TLS_PEER_KEY={0}.key", other_certificate.display());
+    cluster.start_member_with_options(lost, &format!("{user} {files}"), &options);
     cluster.await_log(cluster.leader(), &format!("the host of n{lost}"));
-    assert!(listed(&cluster, &["learner"]).is_empty() && !cluster.log(lost).contains("is a voter now"));
+    assert!(members_with_role(&cluster, &["learner"]).is_empty() && !cluster.log(lost).contains("is a voter now"));
     cluster.kill(lost);
-    cluster.launch(lost, &user, &options);
+    cluster.start_member_with_options(lost, &user, &options);
     cluster.await_log(lost, "is a voter now");
     assert_eq!(voters(&cluster), [0, 1, 2]);
 }
@@ -126,10 +128,10 @@ fn member_that_denies_access_is_not_treated_as_stopped() {
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);
     cluster.use_tls([ROOT_FILES[0], "tls/users/eve.crt", "tls/users/eve.key"]);
-    let (code, advice) = ios(&cluster, "doctor");
+    let (code, report) = ios(&cluster, "doctor");
     assert!(
-        code == 4 && advice.contains("the role ios:monitor") && !advice.contains("stop") && !advice.contains("recover"),
-        "{advice}"
+        code == 4 && report.contains("the role ios:monitor") && !report.contains("stop") && !report.contains("recover"),
+        "{report}"
     );
     let (code, checks) = ios(&cluster, "doctor --security");
     assert!(code == 4 && checks.contains("the role ios:monitor"), "{checks}");
@@ -162,7 +164,7 @@ fn dev_restarts_with_authentication_enabled() {
         let script =
             format!("{}\nios() {{ '{IOS}' \"$@\" --config ios.toml; }}; {ENABLE_AUTH}", export.unwrap_or_default());
         let mut shell = Command::new("sh");
-        clean(&mut shell);
+        clean_environment(&mut shell);
         assert_success(&shell.args(["-ec", &script]).current_dir(&directory).output().unwrap());
         let port = dev.port;
         dev.stop();

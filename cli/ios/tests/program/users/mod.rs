@@ -1,13 +1,13 @@
 //! Tests of users and roles against real members. The password of each user is `marker-NAME`, so that a search for
 //! `marker-` finds any password that has leaked into a file.
 
-mod doors;
+mod access_checks;
 mod usage;
 
 use crate::fixture::{
     Cluster, IOS,
-    archive::{Archive, moment},
-    assert_success, backups, clean, code_and_text, eventually,
+    archive::{Archive, time_between_writes},
+    assert_success, backups, clean_environment, code_and_text, eventually,
     http::send_request,
     pages::{script, transcript},
 };
@@ -35,8 +35,8 @@ fn command_of(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a command as root, and asserts success. If the command asks for a password, as `user add NAME` does, the answer
-/// is `marker-NAME`, where NAME is the third argument.
+/// Runs a command as root, and asserts success. If the command prompts for a password, as `user add NAME` does, it
+/// receives `marker-NAME`, where NAME is the third argument.
 fn as_root(cluster: &Cluster, arguments: &[&str]) {
     let password = format!("marker-{}\n", arguments.get(2).unwrap_or(&""));
     assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
@@ -44,7 +44,7 @@ fn as_root(cluster: &Cluster, arguments: &[&str]) {
 
 /// Starts a cluster with authentication, and returns it with its leader's id. The cluster has the users `root` and
 /// `eve`, and `eve` has no role. Clusters of more than one member use worker threads.
-fn protected(members: u8) -> (Cluster, u8) {
+fn start_with_authentication(members: u8) -> (Cluster, u8) {
     let cluster = Cluster::start(members, if members > 1 { "[node]\nthreads = 2" } else { "" });
     cluster.leader();
     as_root(&cluster, &["user", "add", "root"]);
@@ -60,7 +60,7 @@ fn protected(members: u8) -> (Cluster, u8) {
 }
 
 /// The header for HTTP basic authentication as `user`.
-fn basic(user: &str) -> String {
+fn basic_auth_header(user: &str) -> String {
     format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:marker-{user}")))
 }
 
@@ -76,7 +76,7 @@ fn documented_transcript_matches_the_output() {
     cluster.leader();
     let (script, expected) = script(&transcript(include_str!("../../../../../docs/operations/users.md")));
     let mut shell = Command::new("sh");
-    clean(&mut shell);
+    clean_environment(&mut shell);
     let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());
     shell.env("PATH", path).env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &format!("exec 2>&1\n{script}")]).output().unwrap();
@@ -85,7 +85,7 @@ fn documented_transcript_matches_the_output() {
 
 #[test]
 fn a_rust_client_has_the_permissions_of_its_user() {
-    let (cluster, _) = protected(3);
+    let (cluster, _) = start_with_authentication(3);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     let store = |password: &str| {
         let credentials = Some(Credentials { user: "ada".into(), password: password.into() });
@@ -106,7 +106,7 @@ fn a_rust_client_has_the_permissions_of_its_user() {
 
 #[test]
 fn a_user_with_one_prefix_lists_a_lease_that_exceeds_one_reply() {
-    let (cluster, leader) = protected(1);
+    let (cluster, leader) = start_with_authentication(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     let credentials = Some(Credentials { user: "ada".into(), password: "marker-ada".into() });
     let options = ClientOptions { credentials, ..ClientOptions::default() };
@@ -118,22 +118,28 @@ fn a_user_with_one_prefix_lists_a_lease_that_exceeds_one_reply() {
     ada.put("ada/4", "has no lease").unwrap();
     assert!(ada.lease(lease).unwrap().unwrap().keys == keys);
     let query = br#"{"ID": 7, "keys": true}"#;
-    assert_eq!(send_request(cluster.etcd_address(leader), "POST /v3/lease/timetolive", &basic("ada"), query).0, 200);
+    assert_eq!(
+        send_request(cluster.etcd_address(leader), "POST /v3/lease/timetolive", &basic_auth_header("ada"), query).0,
+        200
+    );
 }
 
 #[test]
 fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
-    let (mut cluster, leader) = protected(3);
+    let (mut cluster, leader) = start_with_authentication(3);
     let backup = cluster.root.path().join("backup").display().to_string();
     let secret = token(cluster.etcd_address(leader), "eve")[..32].to_owned();
     let new_user = br#"{"name": "bob", "password": "marker-bob"}"#;
-    assert_eq!(send_request(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), new_user).0, 200);
+    assert_eq!(
+        send_request(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic_auth_header("root"), new_user).0,
+        200
+    );
     for (role, command) in [
         ("ios:monitor", &["health"][..]),
         ("ios:backup", &["backup", &backup]),
         ("ios:operator", &["cluster", "set", "window=9"]),
     ] {
-        // On a busy machine, the command may time out before the refusal arrives.
+        // On a busy machine, the command may time out before the rejection arrives.
         eventually("the command is refused", || {
             let (code, text) = code_and_text(command_of(&cluster, "bob", command).env("IOS_TIMEOUT", "500ms"));
             assert_ne!(code, 0, "{command:?}: {text}");
@@ -142,7 +148,7 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
         as_root(&cluster, &["user", "grant", "bob", role]);
         eventually(role, || command_of(&cluster, "bob", command).output().unwrap().status.success());
     }
-    assert_eq!(send_request(cluster.http_address(leader), "PUT /keys/k", &basic("bob"), b"").0, 403);
+    assert_eq!(send_request(cluster.http_address(leader), "PUT /keys/k", &basic_auth_header("bob"), b"").0, 403);
     (1..3).for_each(|offset| cluster.kill((leader + offset) % 3));
     let (_, text) = code_and_text(command_of(&cluster, "root", &["get", "a", "--read", "stale"]).arg("-ojson"));
     assert!(!text.contains("not done"), "a login needs no quorum: {text}");
@@ -162,8 +168,8 @@ fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
 }
 
 #[test]
-fn an_unused_token_ends_after_the_lifetime_that_root_has_set() {
-    let (cluster, leader) = protected(1);
+fn unused_token_expires_after_the_lifetime_that_root_has_set() {
+    let (cluster, leader) = start_with_authentication(1);
     as_root(&cluster, &["auth", "token-ttl", "2"]);
     assert_eq!(code_and_text(&mut command_of(&cluster, "eve", &["auth", "token-ttl"])), (0, "2s\n".to_owned()));
     let header = format!("token: {}\r\n", token(cluster.etcd_address(leader), "root"));
@@ -175,7 +181,7 @@ fn an_unused_token_ends_after_the_lifetime_that_root_has_set() {
 
 #[test]
 fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
-    let (mut cluster, leader) = protected(3);
+    let (mut cluster, leader) = start_with_authentication(3);
     let follower = (leader + 1) % 3;
     let endpoint = cluster.client_address(follower).to_string();
     let passwd = |cluster: &Cluster| {
@@ -183,7 +189,7 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
     };
     assert_eq!(passwd(&cluster), Some(4));
     cluster.kill(follower);
-    cluster.launch(follower, "", &["--root-on-loopback"]);
+    cluster.start_member_with_options(follower, "", &["--root-on-loopback"]);
     eventually("the member is back", || cluster.status(follower).is_some_and(|status| status.leader.is_some()));
     assert_eq!(passwd(&cluster), Some(0));
     assert_eq!(cluster.ios(&["auth", "status", "--user", "root:new"]), "authentication is on\n");
@@ -195,31 +201,34 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
 
 #[test]
 fn restored_cluster_keeps_users_but_drops_tokens() {
-    let (cluster, leader) = protected(1);
+    let (cluster, leader) = start_with_authentication(1);
     let backup = cluster.root.path().join("backup");
     let token = token(cluster.etcd_address(leader), "root");
     as_root(&cluster, &["backup", backup.to_str().unwrap()]);
-    let mut restored = backups::blank(1);
+    let mut restored = backups::unformatted_cluster(1);
     let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0"]);
     assert_success(&restore.arg("--data").arg(restored.data(0)).output().unwrap());
     restored.start_member(0);
     let mut put = command_of(&restored, "root", &["put", "k", "1", "--ttl", "500ms"]);
     eventually("the put completes before its lease expires", || put.output().unwrap().status.success());
     let status = |header: &str| send_request(restored.http_address(0), "GET /keys/k", header, b"").0;
-    assert_eq!([status(""), status(&format!("token: {token}\r\n")), status(&basic("eve"))], [401, 401, 403]);
-    eventually("the lease expires", || status(&basic("root")) == 404);
+    assert_eq!(
+        [status(""), status(&format!("token: {token}\r\n")), status(&basic_auth_header("eve"))],
+        [401, 401, 403]
+    );
+    eventually("the lease expires", || status(&basic_auth_header("root")) == 404);
 }
 
 #[test]
 fn new_disk_joins_with_operator_credentials() {
-    let (mut cluster, leader) = protected(3);
+    let (mut cluster, leader) = start_with_authentication(3);
     as_root(&cluster, &["user", "add", "ops", "--role", "ios:operator"]);
     let lost = (leader + 1) % 3;
     let endpoint = cluster.client_address(leader).to_string();
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     std::thread::sleep(Duration::from_millis(500));
-    cluster.launch(
+    cluster.start_member_with_options(
         lost,
         "export IOS_USER=ops IOS_PASSWORD=marker-ops IOS_TIMEOUT=15s",
         &["--join", &endpoint, "--replace"],
@@ -230,7 +239,7 @@ fn new_disk_joins_with_operator_credentials() {
 
 #[test]
 fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     as_root(&cluster, &["user", "limit", "ada", "--requests", "1"]);
     let put = |timeout| code_and_text(&mut command_of(&cluster, "ada", &["put", "ada/a", "1", "--timeout", timeout]));
@@ -244,7 +253,7 @@ fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
 
 #[test]
 fn a_deleted_user_is_added_again_without_old_permissions_and_without_changing_those_of_others() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     let ios = |line: &str| code_and_text(&mut command_of(&cluster, "root", &Vec::from_iter(line.split(' '))));
     for prefix in ["a/", "a/", "b/"] {
         as_root(&cluster, &["user", "add", "ada", "--no-password", "--prefix", prefix]);
@@ -258,20 +267,23 @@ fn a_deleted_user_is_added_again_without_old_permissions_and_without_changing_th
 
 #[test]
 fn a_denial_names_the_missing_permission_but_no_hidden_key() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/", "--role", "ios:monitor"]);
     let lease = code_and_text(&mut command_of(&cluster, "root", &["lease", "grant", "10m"])).1;
     let lease = lease.trim();
     let backup = cluster.root.path().join("backup").display().to_string();
     as_root(&cluster, &["put", "hidden", "1", "--lease", lease]);
-    let assert_logged = |why: &str| eventually(why, || audit_lines(&cluster, &[&why.replace('"', "\\\"")]) > 0);
-    // These use up the rate limit of the audit log.
+    let assert_logged =
+        |reason: &str| eventually(reason, || audit_lines(&cluster, &[&reason.replace('"', "\\\"")]) > 0);
+    // These denials use up the rate limit of the audit log. The different denials below must be logged nevertheless.
     for _ in 0..30 {
-        let reply = send_request(cluster.etcd_address(0), "POST /v3/kv/put", &basic("ada"), br#"{"key": "eA=="}"#).2;
+        let reply =
+            send_request(cluster.etcd_address(0), "POST /v3/kv/put", &basic_auth_header("ada"), br#"{"key": "eA=="}"#)
+                .2;
         assert!(String::from_utf8_lossy(&reply).contains(r#""etcdserver: permission denied""#));
     }
     assert_logged(r#"ada lacks the right to write "x""#);
-    for (command, missing) in [
+    for (command, missing_permission) in [
         (&["txn", "if version(a/k) = 0 then put a/k 1 else put b 1"][..], r#"right to write "b""#),
         (&["get", "h", "--prefix"], r#"right to read all keys with the prefix "h""#),
         (&["watch", "w", "--prefix"], r#"right to read all keys with the prefix "w""#),
@@ -282,9 +294,9 @@ fn a_denial_names_the_missing_permission_but_no_hidden_key() {
         (&["backup", &backup], "role ios:backup"),
     ] {
         let (code, text) = code_and_text(command_of(&cluster, "ada", command).env("IOS_CONFIG", cluster.config()));
-        let why = format!("the user ada lacks the {missing}");
-        assert!(code == 4 && text.contains(&why) && !text.contains("hidden"), "{command:?}: {code}: {text}");
-        assert_logged(&why);
+        let reason = format!("the user ada lacks the {missing_permission}");
+        assert!(code == 4 && text.contains(&reason) && !text.contains("hidden"), "{command:?}: {code}: {text}");
+        assert_logged(&reason);
     }
     for (user, command) in [("eve", &["status"][..]), ("nobody", &["member", "ls"])] {
         assert_eq!(code_and_text(&mut command_of(&cluster, user, command)).0, 4, "{command:?}");
@@ -293,31 +305,31 @@ fn a_denial_names_the_missing_permission_but_no_hidden_key() {
 
 #[test]
 fn undo_and_lock_ls_are_limited_to_the_keys_that_the_user_may_read() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/"]);
     let run = |user, line: &[&str]| code_and_text(&mut command_of(&cluster, user, line));
     let lease = run("ada", &["lease", "grant", "10m"]).1;
     let locks = format!("put a/job/{0} '' --lease {0}; put secret/{0} '' --lease {0}", lease.trim());
     as_root(&cluster, &["txn", &format!("put a/k 1; put secret 1; {locks}")]);
-    for (line, part) in [(&["lock", "ls"][..], "  ada  "), (&["undo", "2", "--yes"], "1 deleted")] {
+    for (line, expected_text) in [(&["lock", "ls"][..], "  ada  "), (&["undo", "2", "--yes"], "1 deleted")] {
         let (code, rejection) = run("ada", line);
         assert!(code == 4 && rejection.contains("add --prefix"), "{rejection}");
-        let (_, answer) = run("ada", &[line, &["--prefix", "a/"]].concat());
-        assert!(answer.contains(part) && !answer.contains("secret"), "{answer}");
+        let (_, output) = run("ada", &[line, &["--prefix", "a/"]].concat());
+        assert!(output.contains(expected_text) && !output.contains("secret"), "{output}");
     }
 }
 
 #[test]
 fn backup_role_may_follow_a_cluster_and_the_archive_includes_users_added_later() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     let variables = vec![("IOS_USER", "eve".into()), ("IOS_PASSWORD", "marker-eve".into())];
     let archive = Archive { target: cluster.root.path().join("archive").display().to_string(), variables };
     archive.expect(&cluster, "backup --follow TARGET", 4, "needs the role ios:backup");
     as_root(&cluster, &["user", "grant", "eve", "ios:backup"]);
-    let _follower = archive.follow(&cluster, "--flush-every 200ms");
+    let _writer = archive.follow(&cluster, "--flush-every 200ms");
     as_root(&cluster, &["user", "add", "bob"]);
     as_root(&cluster, &["user", "grant", "bob", "root"]);
-    let before = moment();
+    let before = time_between_writes();
     as_root(&cluster, &["user", "delete", "bob"]);
     archive.catch_up(&cluster);
     assert!(audit_lines(&cluster, &["read all changes", "eve@127."]) > 0);
@@ -333,7 +345,7 @@ fn audit_lines(cluster: &Cluster, parts: &[&str]) -> usize {
 
 #[test]
 fn a_failed_login_names_only_an_account_that_exists() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     for user in ["mistyped", "eve", "eve", "eve", "eve"] {
         let login = format!(r#"{{"name": "{user}", "password": "wrong"}}"#);
         assert_eq!(send_request(cluster.etcd_address(0), "POST /v3/auth/authenticate", "", login.as_bytes()).0, 400);
@@ -343,10 +355,10 @@ fn a_failed_login_names_only_an_account_that_exists() {
 }
 
 #[test]
-fn a_restart_logs_no_old_change_as_a_new_one() {
-    let (mut cluster, _) = protected(1);
+fn restart_does_not_log_replayed_changes_as_new_ones() {
+    let (mut cluster, _) = start_with_authentication(1);
     cluster.kill(0);
-    cluster.launch(0, "", &[]);
+    cluster.start_member_with_options(0, "", &[]);
     as_root(&cluster, &["role", "add", "late"]);
     eventually("the new change is logged", || audit_lines(&cluster, &["changed", "add role late"]) == 1);
     assert_eq!(["changed", "replayed"].map(|message| audit_lines(&cluster, &[message, "add user eve"])), [1, 1]);
@@ -368,7 +380,7 @@ fn an_empty_prefix_grants_nothing() {
 
 #[test]
 fn deleting_a_user_mentions_the_leases_that_remain() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     for user in ["eve", "root"] {
         assert_success(&command_of(&cluster, user, &["lease", "grant", "10m"]).output().unwrap());
     }
@@ -377,20 +389,20 @@ fn deleting_a_user_mentions_the_leases_that_remain() {
 }
 
 #[test]
-fn a_user_imports_her_own_export_and_it_cannot_choose_what_root_deletes() {
-    let (cluster, _) = protected(1);
+fn user_can_import_own_export_and_a_forged_export_cannot_widen_what_root_deletes() {
+    let (cluster, _) = start_with_authentication(1);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "a/"]);
     as_root(&cluster, &["txn", &format!("put a/k {}; put secret 1", "v".repeat(2000))]);
     let export = code_and_text(&mut command_of(&cluster, "ada", &["export", "a/"])).1;
     let export = export.replace(r#""revision":"#, r#""revision":999"#);
-    let forged = export.replace(r#""prefix":"a/""#, r#""prefix":"""#);
-    let confined = ["import", "--replace", "--prefix", "a/"];
+    let forged_export = export.replace(r#""prefix":"a/""#, r#""prefix":"""#);
+    let import_arguments = ["import", "--replace", "--prefix", "a/"];
     for (user, line, file, code) in [
-        ("ada", &confined[..1], &export, 0),
-        ("ada", &confined, &export, 0),
-        ("root", &confined, &export, 0),
-        ("root", &confined, &forged, 4),
-        ("root", &confined[..2], &forged, 2),
+        ("ada", &import_arguments[..1], &export, 0),
+        ("ada", &import_arguments, &export, 0),
+        ("root", &import_arguments, &export, 0),
+        ("root", &import_arguments, &forged_export, 4),
+        ("root", &import_arguments[..2], &forged_export, 2),
     ] {
         let output = with_input(&mut command_of(&cluster, user, line), file);
         assert_eq!(output.status.code(), Some(code), "{user} {line:?}: {output:?}");
@@ -401,7 +413,7 @@ fn a_user_imports_her_own_export_and_it_cannot_choose_what_root_deletes() {
 
 #[test]
 fn a_command_under_a_lock_gets_no_password() {
-    let (cluster, _) = protected(1);
+    let (cluster, _) = start_with_authentication(1);
     let mut lock = command_of(&cluster, "root", &["lock", "job"]);
     let (_, text) = code_and_text(lock.args(["--", "env"]).env("IOS_USER", "root:marker-root"));
     assert!(text.contains("IOS_USER=root\n") && !text.contains("marker-"));

@@ -1,18 +1,18 @@
 //! Tests what `ios top`, `ios clients` and `ios du` show to a user about the clients and keys of other users.
 
-use super::{as_root, basic, command_of, protected};
+use super::{as_root, basic_auth_header, command_of, start_with_authentication};
 use crate::fixture::{code_and_text, connect, eventually, http::send_request, usage::has_row};
 use serde_json::{Value, json};
 use std::io::Write;
 
 #[test]
 fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
-    let (cluster, _) = protected(2);
+    let (cluster, _) = start_with_authentication(2);
     as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
     as_root(&cluster, &["user", "grant", "eve", "ios:monitor"]);
     let mut watch = connect(cluster.etcd_address(1));
     let body = r#"{"create_request": {"key": "c2VjcmV0"}}"#;
-    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic("root"));
+    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: h\r\nUser-Agent: vault\r\n{}", basic_auth_header("root"));
     write!(watch, "{head}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let outputs_by_user = |command| {
         let output_for = |user| command_of(&cluster, user, &[command, "--json"]).output().unwrap().stdout;
@@ -23,8 +23,13 @@ fn a_user_sees_only_own_clients_and_a_monitor_sees_no_keys() {
         outputs
     };
     eventually("each user sees only the requests that it may see", || {
-        send_request(cluster.http_address(1), "PUT /keys/secret/k", &(basic("root") + "User-Agent: vault\r\n"), b"");
-        send_request(cluster.http_address(1), "PUT /keys/ada/k", &basic("ada"), b"");
+        send_request(
+            cluster.http_address(1),
+            "PUT /keys/secret/k",
+            &(basic_auth_header("root") + "User-Agent: vault\r\n"),
+            b"",
+        );
+        send_request(cluster.http_address(1), "PUT /keys/ada/k", &basic_auth_header("ada"), b"");
         let [ada, eve, root] = outputs_by_user("top");
         has_row(&ada["clients"], json!({"user": "ada", "key": "ada/k"}))
             && has_row(&ada["prefixes"], json!({"prefix": "ada/"}))

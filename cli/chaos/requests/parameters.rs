@@ -1,4 +1,4 @@
-//! The keys, lease and revisions on which states and requests agree.
+//! The keys, the lease and the revisions that hostile states create and that requests refer to.
 
 use argon2::{Argon2, Params, PasswordHasher, password_hash::SaltString};
 use iosdb_core::{LeaseId, Revision};
@@ -9,7 +9,7 @@ pub const PREFIX: &str = "eve/s/";
 const END: &str = "eve/s0";
 pub const RANGE: Keys<'static> = Keys::Between(PREFIX.as_bytes(), END.as_bytes());
 pub const LEASE: LeaseId = LeaseId(1);
-/// Below the limits for a request, also in base64.
+/// The largest payload. It is below the size limits of a request, even in base64.
 pub const BYTES_MAX: usize = 1_400_000;
 pub const PASSWORD: &str = "password";
 
@@ -25,21 +25,21 @@ pub fn key(number: usize) -> String {
     format!("{PREFIX}{number:058}")
 }
 
-/// The arguments of requests.
+/// What requests need to know about the current state, in order to target it.
 #[derive(Clone, Debug, Default)]
-pub struct Scene {
+pub struct StateParameters {
     /// The size of the state. Requests grow with it.
     pub size: usize,
     /// The oldest revision of the state that can be read.
-    pub(crate) first: Revision,
-    pub(crate) last: Revision,
-    /// Stands wherever a request has free text: in a value, a name or a new key.
-    pub(crate) word: String,
+    pub(crate) first_revision: Revision,
+    pub(crate) last_revision: Revision,
+    /// The filler for all free text in a request: a value, a name or a new key.
+    pub(crate) filler: String,
 }
 
-impl Scene {
+impl StateParameters {
     pub fn new(size: usize) -> Self {
-        Self { size, word: "w".to_owned(), ..Self::default() }
+        Self { size, filler: "w".to_owned(), ..Self::default() }
     }
 
     /// How often one request repeats a part of `bytes` bytes.
@@ -47,23 +47,23 @@ impl Scene {
         (self.size / 16).min(BYTES_MAX / bytes.max(1)).max(1)
     }
 
-    /// Replaces the placeholders in the repetition `number` of a template. `<KEY>` exists, and `<NEW>` need not.
-    /// `bytes` encodes the placeholders that stand for bytes.
-    pub(crate) fn fill(&self, template: &str, number: usize, bytes: fn(&str) -> String) -> String {
+    /// Replaces the placeholders in repetition `number` of a template. `<KEY>` is a key of the state, and `<NEW>` is a
+    /// key that need not exist. `encode_bytes` encodes the placeholders that stand for bytes.
+    pub(crate) fn fill(&self, template: &str, number: usize, encode_bytes: fn(&str) -> String) -> String {
         let value = |name: &str| match name {
-            "KEY" => bytes(&key(number)),
-            "NEW" => bytes(&format!("eve/{}{number}", self.word)),
-            "PREFIX" => bytes(PREFIX),
-            "END" => bytes(END),
-            "LOCK" => bytes(PREFIX.trim_end_matches('/')),
-            "VALUE" => bytes(&self.word),
-            "WORD" => self.word.clone(),
-            "BCRYPT" => bytes(&format!("$2a$04${}", ".".repeat(53))),
+            "KEY" => encode_bytes(&key(number)),
+            "NEW" => encode_bytes(&format!("eve/{}{number}", self.filler)),
+            "PREFIX" => encode_bytes(PREFIX),
+            "END" => encode_bytes(END),
+            "LOCK" => encode_bytes(PREFIX.trim_end_matches('/')),
+            "VALUE" => encode_bytes(&self.filler),
+            "WORD" => self.filler.clone(),
+            "BCRYPT" => encode_bytes(&format!("$2a$04${}", ".".repeat(53))),
             "PASSWORD" => PASSWORD.to_owned(),
             "LEASE" => LEASE.0.to_string(),
-            "FIRST" => self.first.0.to_string(),
-            "SECOND" => (self.first.0 + 1).to_string(),
-            "LAST" => self.last.0.to_string(),
+            "FIRST" => self.first_revision.0.to_string(),
+            "SECOND" => (self.first_revision.0 + 1).to_string(),
+            "LAST" => self.last_revision.0.to_string(),
             _ => panic!("{template} has the unknown placeholder {name}"),
         };
         let parts = template.split(['<', '>']).enumerate();

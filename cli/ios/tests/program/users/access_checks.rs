@@ -1,6 +1,7 @@
-//! Calls every method of every API in three ways: without credentials, with wrong ones, and as a user without rights.
+//! Calls every method of every API in three ways: without credentials, with wrong ones, and as a user without
+//! permissions.
 
-use super::{as_root, basic, protected, token};
+use super::{as_root, basic_auth_header, start_with_authentication, token};
 use crate::fixture::{connect, eventually, http::send_request, pages};
 use bytes::Bytes;
 use iosdb_core::{
@@ -27,6 +28,7 @@ const METHODS_FOR_ALL_USERS: &[&str] =
 
 /// A length-delimited field of a protobuf message.
 fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    // The tag holds the field number and the wire type 2. One byte suffices for the lengths in these tests.
     [&[number << 3 | 2, bytes.len() as u8], bytes].concat()
 }
 
@@ -87,7 +89,7 @@ fn json_paths() -> Vec<(String, String)> {
     let ios_proto_files =
         std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../core/gateway/proto/ios")).unwrap();
     let definitions =
-        ios_proto_files.fold(definitions, |all, file| all + &std::fs::read_to_string(file.unwrap().path()).unwrap());
+        ios_proto_files.fold(definitions, |text, file| text + &std::fs::read_to_string(file.unwrap().path()).unwrap());
     let path_of = |text: &str| {
         let (name, rest) = text.split_once('(')?;
         let is_served = METHODS.iter().any(|path| name_of(path) == name.trim());
@@ -123,50 +125,53 @@ fn json(address: SocketAddr, path: &str, token: Option<&str>) -> String {
 
 #[test]
 fn every_method_of_etcd_and_every_route_checks_its_caller() {
-    let (cluster, leader) = protected(3);
+    let (cluster, leader) = start_with_authentication(3);
     let address = cluster.etcd_address((leader + 1) % 3);
-    let root = basic("root");
+    let root = basic_auth_header("root");
     assert_eq!(send_request(address, "POST /v3/lease/grant", &root, br#"{"ID": 7, "TTL": 600}"#).0, 200);
     assert_eq!(
         send_request(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0,
         200
     );
-    let eve = token(cluster.etcd_address(leader), "eve");
+    let eve_token = token(cluster.etcd_address(leader), "eve");
     let paths = json_paths();
     assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
-    let forged = format!("{}.1", "0".repeat(32));
-    for (token, rejection) in [(None, NO_USER), (Some(&*forged), INVALID_TOKEN), (Some(&*eve), FORBIDDEN)] {
-        let by_grpc = METHODS.iter().map(|path| (name_of(path), *path, grpc(address, path, token)));
-        let by_json = paths.iter().map(|(name, path)| (&**name, &**path, json(address, path, token)));
-        for (name, path, answer) in by_grpc.chain(by_json) {
+    let forged_token = format!("{}.1", "0".repeat(32));
+    for (token, rejection) in [(None, NO_USER), (Some(&*forged_token), INVALID_TOKEN), (Some(&*eve_token), FORBIDDEN)] {
+        let grpc_responses = METHODS.iter().map(|path| (name_of(path), *path, grpc(address, path, token)));
+        let json_responses = paths.iter().map(|(name, path)| (&**name, &**path, json(address, path, token)));
+        for (name, path, response) in grpc_responses.chain(json_responses) {
             let is_allowed = path.contains("Health") || rejection == FORBIDDEN && METHODS_FOR_ALL_USERS.contains(&name);
             let expected = if name == "Authenticate" { "authentication failed" } else { rejection };
             assert!(
-                if is_allowed { !answer.contains("etcdserver") } else { answer.contains(expected) },
-                "{path}: {answer}"
+                if is_allowed { !response.contains("etcdserver") } else { response.contains(expected) },
+                "{path}: {response}"
             );
         }
     }
     let routes = ["GET /keys/k", "HEAD /keys/k", "PUT /keys/k", "DELETE /keys/k", "GET /request/get/k", "GET /metrics"];
-    for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic("eve"), 403), (&root, 200)] {
+    for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic_auth_header("eve"), 403), (&root, 200)] {
         routes
             .iter()
             .for_each(|route| assert_eq!(send_request(address, route, header, b"").0, status, "{route} {header}"));
         assert_eq!(send_request(address, "GET /overview", header, b"").0, status);
         assert_eq!(send_request(address, "POST /request", header, b"put k 2").0, status);
         assert_eq!(send_request(address, "PUT /keys/long", header, &[0; 100_000]).0, status);
-        let unparsable = send_request(address, "POST /request", header, b"no such command").0;
-        assert_eq!(unparsable, if status == 401 { 401 } else { 400 }, "only a user's line is parsed");
-        for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version", "GET /ui/", "GET /openapi.json"] {
-            assert_eq!(send_request(address, open, header, b"").0, 200, "{open}");
+        let unparsable_status = send_request(address, "POST /request", header, b"no such command").0;
+        assert_eq!(unparsable_status, if status == 401 { 401 } else { 400 }, "only a user's line is parsed");
+        for public_route in
+            ["GET /livez", "GET /readyz", "GET /health", "GET /version", "GET /ui/", "GET /openapi.json"]
+        {
+            assert_eq!(send_request(address, public_route, header, b"").0, 200, "{public_route}");
         }
     }
     assert_eq!(
-        send_request(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0,
+        send_request(address, "POST /v3/maintenance/alarm", &basic_auth_header("eve"), br#"{"action": 1, "alarm": 2}"#)
+            .0,
         403
     );
     as_root(&cluster, &["user", "passwd", "eve"]);
-    assert_eq!(grpc(cluster.etcd_address(leader), "/etcdserverpb.KV/Range", Some(&eve)), INVALID_TOKEN);
+    assert_eq!(grpc(cluster.etcd_address(leader), "/etcdserverpb.KV/Range", Some(&eve_token)), INVALID_TOKEN);
 }
 
 /// A connection of the native protocol.
@@ -226,7 +231,7 @@ fn watch() -> Body {
 
 #[test]
 fn every_native_request_checks_its_caller() {
-    let (cluster, leader) = protected(1);
+    let (cluster, leader) = start_with_authentication(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
     let mut eve = open(Some(("eve", "marker-eve")));
     let mut root = open(Some(("root", "marker-root")));
@@ -281,7 +286,7 @@ fn every_native_request_checks_its_caller() {
 
 #[test]
 fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() {
-    let (cluster, leader) = protected(1);
+    let (cluster, leader) = start_with_authentication(1);
     let open = |login| Native::open(cluster.client_address(leader), Some(login));
     let mut eve = open(("eve", "marker-eve"));
     let mut root = open(("root", "marker-root"));
@@ -299,12 +304,12 @@ fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() 
     as_root(&cluster, &["role", "add", "r"]);
     as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
     as_root(&cluster, &["user", "grant", "eve", "r"]);
-    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic("eve"), b"").0, 200);
+    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic_auth_header("eve"), b"").0, 200);
     let last = eve.register().index.0;
     for index in 1..last {
         eve.send_request(Body::Close { session: iosdb_core::SessionId { index: Index(index), position: 0 } });
     }
-    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic("root"), b"").0, 200);
+    assert_eq!(send_request(cluster.http_address(0), "PUT /keys/other", &basic_auth_header("root"), b"").0, 200);
 
     as_root(&cluster, &["role", "grant", "r", "read", "k"]);
     assert_eq!(rejection(eve.send_request(watch())), None);
@@ -313,8 +318,8 @@ fn only_the_owner_can_use_a_session_and_revoking_a_permission_cancels_a_watch() 
 }
 
 #[test]
-fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
-    let (cluster, leader) = protected(1);
+fn audit_log_has_requests_and_outcomes_despite_a_flood_of_rejections() {
+    let (cluster, leader) = start_with_authentication(1);
     let open = |login| Native::open(cluster.client_address(leader), login);
     let [mut unauthenticated, mut eve, mut root] =
         [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
@@ -322,14 +327,14 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
     eve.send_request(watch());
     let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
     (1..9).for_each(|number| _ = root.send_request(Admin::SnapshotBlock { meta, number }));
-    let why = rejection(root.send_request(Admin::Transfer { to: None })).unwrap().to_string();
+    let reason = rejection(root.send_request(Admin::Transfer { to: None })).unwrap().to_string();
     as_root(&cluster, &["cluster", "set", "window=9"]);
     let count = |parts: &[&str]| {
         cluster.log(leader).lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()
     };
     eventually("the change is logged", || count(&["answered", "root@", "ChangeMembers epoch=1", "accepted"]) > 0);
     assert!(count(&["requested", "root@", "window: 9"]) > 0);
-    assert_eq!(count(&["answered", "root@", "Transfer", &why]), 1);
+    assert_eq!(count(&["answered", "root@", "Transfer", &reason]), 1);
     assert_eq!(count(&["requested", "root@", "SnapshotBlock"]), 1);
     assert_eq!(count(&["refused", "eve@", r#"watch \"k\""#, "Forbidden"]), 1);
     assert!((1..40).contains(&count(&["refused", "Report", "NoUser"])));
