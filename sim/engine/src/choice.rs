@@ -1,16 +1,16 @@
 //! Keyed random choices: every small decision in a run is a pure function of a key that identifies the decision.
 //!
-//! Examples are the delay of a message, or whether a write survives a crash. Each is `hash(seed, stream, words...)`,
-//! where the words identify the decision: for a message, its link, kind, view, index and attempt. Nothing is drawn from
-//! a shared sequence, so removing one event from a scenario leaves every other decision unchanged. That is why a
-//! failing scenario can be reduced line by line and edited by hand.
+//! Examples are the delay of a message, or whether a write survives a crash. Each is `hash(seed, stream, key...)`,
+//! where the key is a list of numbers that identifies the decision: for a message, its link, kind, view, index and
+//! attempt. No decision consumes numbers from a shared sequence, so removing one event from a scenario leaves every
+//! other decision unchanged. That is why a failing scenario can be reduced line by line and edited by hand.
 //!
-//! Like wyhash, the hash uses one folded multiplication per word. A decision costs a few nanoseconds, a tenth of the
-//! cost of a cryptographic generator.
+//! Like wyhash, the hash uses one folded multiplication per 64-bit word of the key. A decision costs a few nanoseconds,
+//! a tenth of the cost of a cryptographic generator.
 
 use iosdb_core::Nanos;
 
-/// The kind of a decision. It is part of the key, so equal words in different streams give independent results.
+/// The kind of a decision. It is part of the hash, so equal keys in different streams give independent results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u64)]
 pub enum Stream {
@@ -36,7 +36,7 @@ pub enum Stream {
     Rot,
     /// The random seed that a node gets at its start.
     NodeSeed,
-    /// The random id of a disk.
+    /// The random id of a data directory.
     DataDirectoryId,
     /// The member that a client contacts first.
     Endpoint,
@@ -112,32 +112,32 @@ impl Chooser {
         Self { seed: mix(seed ^ GOLDEN_RATIO) }
     }
 
-    /// Returns 64 random bits for the decision that `words` identify.
-    pub fn u64(self, stream: Stream, words: &[u64]) -> u64 {
+    /// Returns 64 random bits for the decision that `key` identifies.
+    pub fn u64(self, stream: Stream, key: &[u64]) -> u64 {
         let mut state = self.seed ^ folded_multiply(stream as u64 ^ GOLDEN_RATIO, MIX_MULTIPLIER);
-        for word in words {
+        for word in key {
             state = folded_multiply(state ^ mix(*word), GOLDEN_RATIO).wrapping_add(MIX_MULTIPLIER);
         }
         mix(state)
     }
 
     /// True with probability `per_million` / 1,000,000.
-    pub fn chance(self, per_million: u32, stream: Stream, words: &[u64]) -> bool {
-        per_million > 0 && below(self.u64(stream, words), 1_000_000) < u64::from(per_million)
+    pub fn chance(self, per_million: u32, stream: Stream, key: &[u64]) -> bool {
+        per_million > 0 && below(self.u64(stream, key), 1_000_000) < u64::from(per_million)
     }
 
     /// A number from `low` to `high`, both inclusive; `low` if the range is inverted.
-    pub fn between(self, low: u64, high: u64, stream: Stream, words: &[u64]) -> u64 {
+    pub fn between(self, low: u64, high: u64, stream: Stream, key: &[u64]) -> u64 {
         match high.saturating_sub(low).checked_add(1) {
             Some(1) => low,
-            Some(count) => low + below(self.u64(stream, words), count),
-            None => self.u64(stream, words),
+            Some(count) => low + below(self.u64(stream, key), count),
+            None => self.u64(stream, key),
         }
     }
 
-    /// A time span from `low` to `high`, both inclusive.
-    pub fn duration(self, (low, high): (Nanos, Nanos), stream: Stream, words: &[u64]) -> Nanos {
-        Nanos(self.between(low.0, high.0, stream, words))
+    /// A duration from `low` to `high`, both inclusive.
+    pub fn duration(self, (low, high): (Nanos, Nanos), stream: Stream, key: &[u64]) -> Nanos {
+        Nanos(self.between(low.0, high.0, stream, key))
     }
 }
 
@@ -180,9 +180,9 @@ mod tests {
         assert!((24_000..26_000).contains(&hits), "{hits} of 100000 at 25%");
         assert!(!chooser.chance(0, Stream::Drop, &[1]));
         assert!(chooser.chance(1_000_000, Stream::Drop, &[1]));
-        let drawn: std::collections::BTreeSet<u64> =
+        let samples: std::collections::BTreeSet<u64> =
             (0..1000).map(|i| chooser.between(3, 7, Stream::Delay, &[i])).collect();
-        assert_eq!(drawn.into_iter().collect::<Vec<_>>(), [3, 4, 5, 6, 7]);
+        assert_eq!(samples.into_iter().collect::<Vec<_>>(), [3, 4, 5, 6, 7]);
         assert_eq!(chooser.between(9, 9, Stream::Delay, &[1]), 9);
         assert_eq!(chooser.between(9, 3, Stream::Delay, &[1]), 9);
         chooser.between(0, u64::MAX, Stream::Delay, &[1]);

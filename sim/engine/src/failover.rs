@@ -20,7 +20,7 @@ pub enum LeaderFault {
 pub enum Milestone {
     /// A new leader accepts writes.
     Leader,
-    /// Every client has an answer to the write that it began at the moment of the fault.
+    /// Every client has a reply to the write that it began at the time of the fault.
     Writes,
 }
 
@@ -55,6 +55,7 @@ impl FailoverTimes {
         samples.iter().for_each(|sample| self.add_to_histogram(sample.name, sample.hundredths, 1));
     }
 
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &FailoverTimes) {
         for (name, histogram) in &other.0 {
             histogram.iter().for_each(|(hundredths, count)| self.add_to_histogram(name, *hundredths, *count));

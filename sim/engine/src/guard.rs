@@ -44,11 +44,9 @@ pub fn run_catching_panics(run: &mut impl FnMut(&Scenario) -> Outcome, scenario:
     match result {
         Some(mut outcome) => {
             // The simulator already detects that a node panicked, but only the panic hook knows the source location.
-            if let Some(violation) = outcome
-                .violation
-                .as_mut()
-                .filter(|it| !message.is_empty() && (it.oracle == Oracle::Health || !scenario.cluster.is_unsafe))
-            {
+            if let Some(violation) = outcome.violation.as_mut().filter(|violation| {
+                !message.is_empty() && (violation.oracle == Oracle::Health || !scenario.cluster.is_unsafe)
+            }) {
                 violation.text = text;
             }
             outcome

@@ -1,21 +1,49 @@
 //! The deterministic simulator of Ios. It runs whole clusters of a replicated service in one thread and in virtual
-//! time, with crashes, partitions, damaged disks and wrong clocks, and checks every step.
+//! time, with crashes, partitions, corrupted disks and wrong clocks, and checks every step.
+//!
+//! This example tests a replicated sum in a run in which one member loses power:
 //!
 //! ```
-//! use iosdb_sim::{Request, Simulation};
-//! use iosdb_store::{Operation, Store, encode};
+//! use iosdb_sim::{Random, Request, Scenario, Simulation};
+//! use iosdb_typed::{Context, StateMachine};
+//! use serde::{Deserialize, Serialize};
 //!
-//! // Any `iosdb_core::service::Service` can replace the store. `Simulation::typed` takes a `StateMachine`.
-//! let simulation = Simulation::new(Store::default(), |random| {
-//!     let key = [b'k', random.below(4) as u8];
-//!     Request::Write(encode(&[Operation::put(&key, b"value")]).unwrap().to_vec())
-//! });
-//! let scenario = "ios-scenario 1\nworkload ops=20\nat 100ms crash n0 power for=50ms\n".parse().unwrap();
+//! #[derive(Clone, Default, Serialize, Deserialize)]
+//! struct Sum(u64);
+//!
+//! impl StateMachine for Sum {
+//!     const NAME: &str = "sum";
+//!     type Command = u64;
+//!     type Reply = u64;
+//!     type Query = ();
+//!     type QueryReply = u64;
+//!
+//!     fn apply(&mut self, amount: u64, _: &Context) -> u64 {
+//!         self.0 += amount;
+//!         self.0
+//!     }
+//!
+//!     fn query(&self, (): ()) -> u64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! // Clients add only even numbers, so the sum must always be even.
+//! let request = |random: &mut Random| match random.below(3) {
+//!     0 => Request::Read(()),
+//!     _ => Request::Write(2 * random.below(10)),
+//! };
+//! let invariant = |sum: &Sum| sum.0 % 2 == 0;
+//! let simulation = Simulation::typed(request, invariant);
+//!
+//! let text = "ios-scenario 1\nworkload ops=20\nat 100ms crash n0 power for=50ms\n";
+//! let scenario: Scenario = text.parse().unwrap();
 //! assert_eq!(simulation.run(&scenario).violation, None);
 //! ```
 //!
-//! [`Simulation::find`] tries random scenarios, and [`Simulation::shrink`] minimizes a failing one.
-//! `docs/recipes/your-own-service.md` shows how to find a bug with them.
+//! A [`Scenario`] describes one run: the cluster, the workload and the faults. Most tests do not write scenarios, but
+//! call [`Simulation::check`], which generates one scenario for each seed and shrinks the first one that fails.
+//! `docs/recipes/your-own-service.md` shows how to find a bug that way.
 
 mod choice;
 mod coverage;
@@ -29,9 +57,11 @@ mod outcome;
 mod rate;
 mod scenario;
 mod shrink;
+#[warn(missing_docs)]
 mod simulation;
 mod store_model;
 mod explanation;
+#[warn(missing_docs)]
 mod system_under_test;
 mod sweep;
 mod describe;
@@ -56,7 +86,7 @@ pub mod internals {
         pub use crate::coverage::{
             CoveragePoint, LIFETIMES, all,
             etcd_methods::ETCD_METHODS,
-            features::{SENSELESS_PAIRS, pair_names},
+            features::{EXEMPT_PAIRS, pair_names},
             lowered::GATEWAY_PREFIX,
             sometimes,
         };

@@ -21,12 +21,12 @@ macro_rules! oracles {
             /// All oracles, in the order of their discriminants.
             pub const ALL: &'static [Oracle] = &[$(Oracle::$name,)*];
 
-            /// The property in one line.
+            /// A one-line description of the property.
             pub fn about(self) -> &'static str {
                 match self { $(Oracle::$name => $about,)* }
             }
 
-            /// The stable name.
+            /// The stable name, as used in scenarios and reports.
             pub fn name(self) -> &'static str {
                 match self { $(Oracle::$name => $text,)* }
             }
@@ -60,13 +60,13 @@ oracles! {
     /// No proposal is more than one window ahead of the chosen prefix. A new leader re-proposes nothing beyond its own
     /// window.
     Window = "window", "No proposal is more than a window ahead of the chosen prefix.",
-    /// A node that answers a linearizable read has executed everything that any member had executed when the read
+    /// A node that serves a linearizable read has executed everything that any member had executed when the read
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
     /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that
     /// has learned where the logs of a phase 1 quorum end. A member honours the leases that it has granted.
     Read = "read", "A linearizable read sees all that was executed before it.",
-    /// A request of a session takes effect once, and every answer to it carries the result of that execution.
-    /// A closed session stays closed.
+    /// A request of a session takes effect once, and every reply to it carries the result of that execution. A closed
+    /// session stays closed.
     Once = "once", "A repeated request takes effect once.",
     /// Log time never decreases, and never runs further ahead of real time than clock drift allows. It stands still
     /// while nothing can be committed.
@@ -84,38 +84,39 @@ oracles! {
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock", "A lock has one holder, and no write of an earlier holder comes late.",
-    /// The time is real time, and counts from when a member first knew that the grant or refresh was committed.
+    /// The TTL is measured in real time, from when a member first knew that the grant or refresh was committed.
     Lease = "lease", "A lease or a session lasts for its full TTL after its refresh is committed.",
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
     /// correctly which keys it has written.
     Undo = "undo", "An undo restores the earlier state, and overwrites no newer change.",
-    /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every refusal
+    /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every rejection
     /// due to the quota or to an alarm, and the state of every member.
     Model = "model", "The store agrees with a naive model.",
-    /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
-    /// caller that has the right is never denied. A session and an empty lease serve only their owner, and a token is
-    /// valid at every member.
+    /// Nothing is executed, read or delivered unless the caller has the permission at that point of the log, and a
+    /// caller that has the permission is never denied. A session and an empty lease serve only their owner, and a token
+    /// is valid at every member.
     Permissions = "rights", "Callers can do exactly what their rights allow.",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability", "A single store could have given all answers that the clients got.",
     /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
     /// serializable, that revision is not older than the revision at the start of the call. A call fails only with an
-    /// error that the situation justifies.
+    /// error that the state of the cluster justifies.
     Etcd = "etcd", "Replies to etcd's clients follow etcd's API.",
-    /// A native client ends each operation by its deadline, sends requests only to members whose identity it has
-    /// checked, and backs off after a failure or a refusal. It does not refresh, abandon or close its session early.
+    /// A native client completes each operation by its deadline, sends requests only to members whose identity it has
+    /// checked, and backs off after a failure or a rejection. It does not refresh, abandon or close its session early.
     Client = "client", "A client keeps its deadlines, and backs off after a failure.",
-    /// The cluster goes on or stops, and a recovery from the other disks keeps every write, as `Layout::fate` says.
+    /// `Layout::impact` correctly predicts whether the cluster stays available without the zone, and whether a recovery
+    /// from the other disks keeps every write.
     Survival = "survival", "The loss of a zone does what `ios quorum` says.",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability", "A healthy quorum has a leader and answers, whatever the others do.",
-    /// A reader starts no election. A leader hands over by itself only to a better role, and waits before it tries the
-    /// same member again.
+    /// A reader starts no election. A leader hands over on its own initiative only to a member with a better role, and
+    /// waits before it tries the same member again.
     Roles = "roles", "After a calm period the best ready role leads, and handovers are bounded.",
     /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
-    /// watch, a waiter whose turn for a lock, an election or a semaphore has come, an observer of an election, the
+    /// watch, a waiter that is next in line for a lock, an election or a semaphore, an observer of an election, the
     /// users of an expired lease, and an operator who has requested a configuration change.
     Wakeup = "wakeup", "A waiting client soon learns of the event that it awaits.",
     Liveness = "liveness", "After the faults have ended, all work finishes.",
@@ -135,13 +136,14 @@ oracles! {
     /// file, and its status report is true. A watch gets no events without flow-control credit.
     Audit = "audit", "A member's counters and tables equal those computed from scratch.",
     /// A backup has the keys and leases of its cluster. A restored cluster has them too, reuses no revision or id of
-    /// the old cluster, and refuses the sessions, leases and watches of the old cluster.
+    /// the old cluster, and rejects the sessions, leases and watches of the old cluster.
     Restore = "restore", "A restored backup has the state of its cluster.",
     /// Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
     Change = "change", "A refused change of the configuration has no effect, and none is reported as done too early.",
     Divergence = "divergence", "A member is told to stop only if a majority contradicts its state.",
-    /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
-    /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
+    /// A member that runs on a copy of a data directory stops if the original responds, or if a peer has evidence of
+    /// state that the copy has lost. No other member stops, and no acknowledged write is lost. If a copy forks the log,
+    /// reads agree again once the two parts of the cluster can reach each other.
     Copies = "copies", "A copy of a disk stops when it can be told from the original.",
     /// Checked in scenarios with the directive `lifecycle`. `world/fleet/rules.rs` has the rules.
     Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
@@ -154,6 +156,7 @@ oracles! {
 }
 
 impl Oracle {
+    /// The number of oracles.
     pub const COUNT: usize = Oracle::ALL.len();
 
     /// Whether the oracle decides at the end of a run. The others report at the event that violates the property.
@@ -187,8 +190,9 @@ impl FromStr for Oracle {
 /// A violated property with its evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
+    /// The oracle that detected the violation.
     pub oracle: Oracle,
-    /// The simulated time at which it was detected.
+    /// The simulated time at which the violation was detected.
     pub time: Time,
     /// One sentence that says what was observed, and which fact this observation contradicts.
     pub text: String,
@@ -204,7 +208,8 @@ impl Violation {
             return String::new();
         }
         if self.oracle == Oracle::Assertion {
-            // Keys and values tell one assertion from another. Only the numbers of members and clients may change.
+            // Keys and values distinguish one assertion from another, so only the names of members and clients are
+            // removed.
             let is_name = |word: &&str| word.strip_prefix(['n', 'c']).is_some_and(|id| id.parse::<u8>().is_ok());
             return self.text.split([' ', '"']).filter(|word| !is_name(word)).collect::<Vec<_>>().join(" ");
         }
@@ -233,6 +238,7 @@ impl Default for Checks {
 }
 
 impl Checks {
+    /// Counts one check by `oracle`.
     pub fn count(&mut self, oracle: Oracle) {
         self.0[oracle as usize] += 1;
     }
@@ -249,14 +255,17 @@ impl Checks {
         run.iter().filter(|(_, count)| *count > 0).for_each(|(oracle, _)| self.count(oracle));
     }
 
+    /// The number of checks by `oracle`.
     pub fn get(&self, oracle: Oracle) -> u64 {
         self.0[oracle as usize]
     }
 
+    /// Every oracle, with its number of checks.
     pub fn iter(&self) -> impl Iterator<Item = (Oracle, u64)> + '_ {
         Oracle::ALL.iter().map(|oracle| (*oracle, self.get(*oracle)))
     }
 
+    /// The number of checks by all oracles together.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
@@ -278,12 +287,12 @@ mod tests {
 
     #[test]
     fn checks_add_up() {
-        let mut one = Checks::default();
-        let mut two = Checks::default();
-        one.count(Oracle::Promise);
-        two.count(Oracle::Promise);
-        two.count(Oracle::Window);
-        one.add(&two);
-        assert_eq!((one.get(Oracle::Promise), one.get(Oracle::Window), one.total()), (2, 1, 3));
+        let mut first = Checks::default();
+        let mut second = Checks::default();
+        first.count(Oracle::Promise);
+        second.count(Oracle::Promise);
+        second.count(Oracle::Window);
+        first.add(&second);
+        assert_eq!((first.get(Oracle::Promise), first.get(Oracle::Window), first.total()), (2, 1, 3));
     }
 }

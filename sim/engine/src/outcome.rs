@@ -39,6 +39,7 @@ macro_rules! counters {
                 match self { $(Counter::$name => $text,)* }
             }
 
+            /// The category of the counter.
             pub fn kind(self) -> CounterKind {
                 match self { $(Counter::$name => CounterKind::$kind,)* }
             }
@@ -48,7 +49,7 @@ macro_rules! counters {
                 !matches!(self, Counter::Invalid | Counter::Undecided)
             }
 
-            /// A description of the counter for readers.
+            /// The description of the counter, which is taken from its doc comment.
             pub fn about(self) -> &'static str {
                 match self { $(Counter::$name => concat!($($doc),*),)* }
             }
@@ -119,15 +120,15 @@ counters! {
     DiskErrors: Fault = "disk_errors",
     /// Files that could not be created or extended on a full disk.
     DiskFullErrors: Fault = "files_without_room",
-    /// Journal records whose body was damaged by bit rot.
+    /// Journal records whose body was corrupted by bit rot.
     RotBody: Fault = "rot_body",
-    /// Id slots (the second copies of record headers) damaged by bit rot.
+    /// Id slots (the second copies of record headers) corrupted by bit rot.
     RotSlot: Fault = "rot_slot",
-    /// Slots of the identity file damaged by bit rot.
+    /// Slots of the identity file corrupted by bit rot.
     RotIdentity: Fault = "rot_identity",
-    /// Snapshots damaged by bit rot.
+    /// Snapshots corrupted by bit rot.
     RotSnapshot: Fault = "rot_snapshot",
-    /// Whole log files damaged by bit rot.
+    /// Whole log files corrupted by bit rot.
     RotSegment: Fault = "rot_segment",
     /// Disks whose unreadable bytes became readable again.
     DisksMadeReadable: Fault = "disks_mended",
@@ -214,7 +215,7 @@ counters! {
     Fetches: Protocol = "fetches",
     /// Proposals sent again.
     Retransmissions: Protocol = "retransmissions",
-    /// Commands refused because of overload, on arrival or while queued.
+    /// Commands rejected because of overload, on arrival or while queued.
     Shed: Protocol = "shed",
     /// Transfers of leadership.
     Transfers: Protocol = "transfers",
@@ -242,7 +243,7 @@ counters! {
     SnapshotsTaken: Protocol = "snapshots_taken",
     /// Node starts that loaded a snapshot.
     SnapshotsRestored: Protocol = "snapshots_restored",
-    /// Snapshots found to be damaged, when a node started or when a peer requested them.
+    /// Snapshots found to be corrupt, when a node started or when a peer requested them.
     SnapshotsLost: Protocol = "snapshots_lost",
     /// Snapshot transfers started.
     SnapshotTransfers: Protocol = "snapshot_transfers",
@@ -262,21 +263,21 @@ counters! {
     SegmentsReused: Protocol = "segments_reused",
     /// Ignored messages from peers.
     Ignored: Protocol = "ignored",
-    /// Links that a member refused.
+    /// Links that a member rejected.
     LinksRefused: Protocol = "links_refused",
     /// Reads that a leader queued until a quorum confirms its leadership.
     LeaderReads: Protocol = "reads_noted",
-    /// Requests for a read index that a follower sent and the leader answered.
+    /// Requests for a read index that a follower sent and the leader responded to.
     ReadIndexes: Protocol = "read_indexes",
-    /// Quorum reads answered by a phase 1 quorum.
+    /// Quorum reads for which a phase 1 quorum responded.
     QuorumReads: Protocol = "quorum_reads",
-    /// Quorum reads that had to wait for the log after the quorum had answered.
+    /// Quorum reads that had to wait for the log after the quorum had responded.
     QuorumReadsWaited: Protocol = "quorum_reads_waited",
-    /// Leader reads answered under a lease.
+    /// Leader reads served under a lease.
     LeaseReads: Protocol = "lease_reads",
     /// Leader reads that arrived after the lease had expired, for example after a pause.
     ReadsAfterLeaseExpiry: Protocol = "leases_lapsed",
-    /// Promises refused because of a lease.
+    /// Requests for a promise that were rejected because of a lease.
     PromisesRefusedByLease: Protocol = "leases_heeded",
     /// Watches begun by clients.
     Watches: Protocol = "watches",
@@ -288,30 +289,30 @@ counters! {
     LocksTaken: Protocol = "locks_taken",
     /// Client requests that were executed.
     Executed: Protocol = "executed",
-    /// Duplicate requests that were answered with the original reply.
+    /// Duplicate requests that got the original reply.
     Repeated: Protocol = "repeated",
     /// Client sessions that expired.
     SessionsExpired: Protocol = "sessions_expired",
-    /// Times that a node refused to start because its disk was too damaged.
+    /// Times that a node could not start because its disk was too corrupt.
     OpensRefused: Protocol = "opens_refused",
     /// Nodes that stopped themselves because of a disk error.
     Fenced: Protocol = "fenced",
 
-    /// Operations of all clients that were answered: also those of locks, users, archives and etcd's other methods.
+    /// Operations of all clients that got a reply, including those of locks, users, archives and etcd's other methods.
     AllAnswered: Client = "all_answered",
     /// Operations of all clients that failed and are known to have had no effect.
     AllNotDone: Client = "all_not_done",
-    /// Operations in the history, which is checked for linearizability, that were answered.
+    /// Operations that got a reply, among those in the history that is checked for linearizability.
     Replied: Client = "answered",
-    /// Client reads that were answered.
+    /// Client reads that got a reply.
     ReadsAnswered: Client = "reads_answered",
-    /// Quorum reads (read mode `participant`) that were answered.
+    /// Quorum reads (read mode `participant`) that got a reply.
     ParticipantReads: Client = "participant_reads",
-    /// Stale reads answered.
+    /// Stale reads that got a reply.
     StaleReads: Client = "stale_reads",
     /// Attempts after the first one of an operation.
     Retries: Client = "retries",
-    /// Refusals that named another leader, or said that no leader is known.
+    /// Rejections that named another leader, or said that no leader is known.
     Redirects: Client = "redirects",
     /// Addresses of members that clients learned from other members.
     AddressesLearned: Client = "addresses_learned",
@@ -344,24 +345,29 @@ impl Default for Counters {
 }
 
 impl Counters {
+    /// Adds 1 to a counter.
     pub fn count(&mut self, counter: Counter) {
         self.0[counter as usize] += 1;
     }
 
-    pub fn add(&mut self, counter: Counter, by: u64) {
-        self.0[counter as usize] += by;
+    /// Adds `amount` to a counter.
+    pub fn add(&mut self, counter: Counter, amount: u64) {
+        self.0[counter as usize] += amount;
     }
 
+    /// The value of a counter.
     pub fn get(&self, counter: Counter) -> u64 {
         self.0[counter as usize]
     }
 
+    /// Adds the values of all counters of `other`.
     pub fn merge(&mut self, other: &Counters) {
         for (count, other_count) in self.0.iter_mut().zip(&other.0) {
             *count += other_count;
         }
     }
 
+    /// Every counter, with its value.
     pub fn iter(&self) -> impl Iterator<Item = (Counter, u64)> + '_ {
         Counter::ALL.iter().map(|counter| (*counter, self.get(*counter)))
     }
@@ -378,16 +384,19 @@ impl Default for MessageCounts {
 }
 
 impl MessageCounts {
+    /// Counts one message.
     pub fn count(&mut self, kind: MessageKind) {
         self.0[kind as usize] += 1;
     }
 
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &MessageCounts) {
         for (count, other_count) in self.0.iter_mut().zip(&other.0) {
             *count += other_count;
         }
     }
 
+    /// The number of messages of all kinds together.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
@@ -410,9 +419,10 @@ pub struct StepCounts {
 }
 
 impl StepCounts {
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &StepCounts) {
-        for (mine, theirs) in [(&mut self.actions, &other.actions), (&mut self.outside, &other.outside)] {
-            theirs.iter().for_each(|(name, count)| *mine.entry(name).or_default() += count);
+        for (counts, other_counts) in [(&mut self.actions, &other.actions), (&mut self.outside, &other.outside)] {
+            other_counts.iter().for_each(|(name, count)| *counts.entry(name).or_default() += count);
         }
     }
 }
@@ -420,37 +430,40 @@ impl StepCounts {
 /// The outcome of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outcome {
-    /// Queue items processed: deliveries, timers, disk completions, faults, client actions.
+    /// The number of events that the simulator processed: deliveries, timers, disk completions, faults and client
+    /// actions.
     pub events: u64,
-    /// Operations that clients of any kind have started. The first reply of a stream counts as its answer.
+    /// The number of operations that clients of any kind have started. A stream is complete with its first reply.
     pub operations: u64,
-    /// Simulated time at the end.
+    /// The simulated time at which the run ended.
     pub end_time: Time,
+    /// How often each kind of event occurred. For example, `counters.get(Counter::Restarts)` is the number of restarts.
     pub counters: Counters,
-    /// The situations that the run reached.
+    /// The coverage goals that the run reached.
     pub coverage: Coverage,
-    /// Messages between members.
+    /// The number of messages between members, by kind.
     pub sent: MessageCounts,
     /// The number of checks by each oracle.
     pub checks: Checks,
-    /// Empty unless the oracle `refinement` is on.
+    /// The steps of the proved model that the run has exercised. Empty unless the oracle `refinement` is on.
     pub model_steps: StepCounts,
     /// The durations of the failovers that were timed at the end of the run (see [`Scenario::has_calm_stretch`]).
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
-    /// The lines of the plan that were due but had no effect, each with the reason.
+    /// The lines of the plan that were due but had no effect, by their position in the plan, each with the reason.
     pub skipped: BTreeMap<usize, &'static str>,
     /// For each override, whether it was ever applied.
     pub overrides_used: Vec<bool>,
     /// A hash over every event; equal runs have equal digests.
     pub digest: u64,
-    /// The first violation. It ends the run.
+    /// The first violation, which ends the run; `None` if every property held.
     pub violation: Option<Violation>,
 }
 
 impl Outcome {
-    /// The value of the counter with this name. For a situation it is 1 if the run has reached it.
+    /// The value of the counter with this name. For the name of a coverage goal, it is 1 if the run has reached that
+    /// goal. Otherwise, and for an unknown name, it is 0.
     pub fn count_of(&self, name: &str) -> u64 {
         match Counter::ALL.iter().find(|counter| counter.name() == name) {
             Some(counter) => self.counters.get(*counter),
@@ -472,8 +485,8 @@ pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<St
     }
 }
 
-/// The first plan line or override that had no effect. Such a line makes the scenario worthless as a test. Returns
-/// `None` after a violation, because the run ended there, and for the faults that a seed has drawn.
+/// Describes the first plan line or override that had no effect. Such a line makes the scenario worthless as a test.
+/// Returns `None` after a violation, because the run ended there, and for faults that were generated from a seed.
 pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     if outcome.violation.is_some() || scenario.is_generated && !scenario.is_script() {
         return None;
@@ -481,7 +494,7 @@ pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<
     let lines = scenario.plan.iter().enumerate().zip(&outcome.fired).filter(|(_, fired)| !**fired);
     let overrides = scenario.overrides.iter().zip(&outcome.overrides_used).filter(|(_, used)| !**used);
     let lines = lines.map(|((position, line), _)| match outcome.skipped.get(&position) {
-        Some(why) => format!("had no effect: {line} ({why})"),
+        Some(reason) => format!("had no effect: {line} ({reason})"),
         None => format!("never happened: {line} (the run ended before its turn)"),
     });
     lines.chain(overrides.map(|(entry, _)| format!("had no effect: {entry}"))).next()
@@ -496,13 +509,13 @@ mod tests {
         let mut names: Vec<_> = Counter::ALL.iter().map(|counter| counter.name()).collect();
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]));
-        let mut one = Counters::default();
-        let mut two = Counters::default();
-        one.count(Counter::Pauses);
-        two.add(Counter::Pauses, 4);
-        two.count(Counter::Invalid);
-        one.merge(&two);
-        assert_eq!((one.get(Counter::Pauses), one.get(Counter::Invalid), one.get(Counter::Fetches)), (5, 1, 0));
+        let mut first = Counters::default();
+        let mut second = Counters::default();
+        first.count(Counter::Pauses);
+        second.add(Counter::Pauses, 4);
+        second.count(Counter::Invalid);
+        first.merge(&second);
+        assert_eq!((first.get(Counter::Pauses), first.get(Counter::Invalid), first.get(Counter::Fetches)), (5, 1, 0));
         for (position, counter) in Counter::ALL.iter().enumerate() {
             assert_eq!(*counter as usize, position);
         }

@@ -20,7 +20,7 @@ pub fn lowest_rate(rates: impl IntoIterator<Item = u64>) -> u64 {
     rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
 }
 
-/// Whether a link, a disk or a processor has a rate at any point in the run.
+/// Whether the speed of a link, a disk or a processor is limited at any point in the run.
 pub fn limits_resources(scenario: &Scenario) -> bool {
     let Scenario { network, client_network, disk, processor, plan, .. } = scenario;
     lowest_rate([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0

@@ -39,6 +39,7 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// The only shard of a sweep that is not divided.
     pub const WHOLE: Shard = Shard { index: 0, of: 1 };
 
     /// How many of `seeds` belong to this shard.
@@ -55,29 +56,40 @@ impl Shard {
 /// A run that violated a property.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailedRun {
+    /// The seed of the run.
     pub seed: u64,
     /// The scenario, set to expect the violation.
     pub scenario: Scenario,
+    /// The first violation of the run.
     pub violation: Violation,
 }
 
 /// The combined results of many runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Campaign {
+    /// The number of runs.
     pub runs: u64,
     /// Runs without a violation in which some line of the scenario had no effect.
     pub runs_with_idle_lines: u64,
+    /// The number of simulated events in all runs.
     pub events: u64,
+    /// The number of client operations in all runs.
     pub operations: u64,
+    /// The sum of each counter over all runs.
     pub counters: Counters,
-    /// For each situation, the number of runs that reached it.
+    /// For each coverage goal, the number of runs that reached it.
     pub coverage: CoverageCounts,
+    /// For each pair of features, the number of runs in which both took effect.
     pub pairs: PairCounts,
+    /// The number of messages between members, by kind.
     pub sent: MessageCounts,
+    /// The number of checks by each oracle.
     pub checks: Checks,
     /// For each oracle, the number of runs in which it checked something.
     pub checked_runs: Checks,
+    /// The steps of the proved model that the runs have exercised.
     pub model_steps: StepCounts,
+    /// The histograms of the timed failovers.
     pub failovers: FailoverTimes,
     /// The sum, over all runs, of a hash of the run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
@@ -126,15 +138,17 @@ impl Campaign {
 /// How a seed becomes a scenario.
 #[derive(Clone, Debug)]
 pub enum ScenarioSource {
-    /// The scenario that the generator draws from the seed.
+    /// The scenario that the generator produces from the seed.
     Generated(Profile, Refinement),
     /// This scenario, with its own seed replaced by the given one.
     Fixed(Box<Scenario>),
-    /// For a service under test, with an operator who brings its cluster to `version`, perhaps by an upgrade.
+    /// A generated scenario for a service under test. An operator brings the cluster to `version`, by a rolling upgrade
+    /// if there is an `old_version`.
     Service { old_version: Option<u32>, version: u32 },
 }
 
 impl ScenarioSource {
+    /// The scenario of a seed.
     pub fn scenario(&self, registry: &Registry, seed: u64) -> Scenario {
         match self {
             ScenarioSource::Generated(profile, refinement) => {
@@ -157,8 +171,11 @@ impl From<Profile> for ScenarioSource {
 /// The seeds to run, and the settings for running them.
 #[derive(Clone, Debug)]
 pub struct Sweep {
+    /// How a seed becomes a scenario.
     pub source: ScenarioSource,
+    /// The seeds of all shards together.
     pub seeds: Range<u64>,
+    /// The part of the seeds that this sweep runs.
     pub shard: Shard,
     /// The number of threads.
     pub jobs: usize,

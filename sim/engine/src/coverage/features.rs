@@ -1,4 +1,5 @@
-//! Features, and the pairs of them that meet in a run. Many bugs lie between two features that each work alone.
+//! Counts the pairs of features that occur together in a run. Many bugs appear only in a combination of two features,
+//! each of which works on its own.
 //!
 //! A feature counts only if it has taken effect in the run's own cluster. A setting, or a line of the plan without
 //! effect, does not count.
@@ -6,75 +7,79 @@
 use super::CoveragePoint;
 use crate::outcome::{Counter, Outcome};
 
-/// A feature has taken effect if a run has counted one of its events or reached one of its situations.
+/// A feature has taken effect in a run if one of its counters is above zero, or one of its coverage points was reached.
 struct Feature {
     name: &'static str,
     counters: &'static [Counter],
-    marks: &'static [CoveragePoint],
+    points: &'static [CoveragePoint],
 }
 
-const fn counted(name: &'static str, counters: &'static [Counter]) -> Feature {
-    Feature { name, counters, marks: &[] }
+const fn from_counters(name: &'static str, counters: &'static [Counter]) -> Feature {
+    Feature { name, counters, points: &[] }
 }
 
-const fn marked(name: &'static str, marks: &'static [CoveragePoint]) -> Feature {
-    Feature { name, counters: &[], marks }
+const fn from_coverage_points(name: &'static str, points: &'static [CoveragePoint]) -> Feature {
+    Feature { name, counters: &[], points }
 }
 
 const FEATURES: &[Feature] = &[
     // Clients.
-    marked("native_clients", &[CoveragePoint::NativeAnswered]),
-    marked("random_clients", &[CoveragePoint::RandomAnswered]),
-    marked("bank_clients", &[CoveragePoint::BankAnswered]),
-    marked("etcd_clients", &[CoveragePoint::EtcdAnswered]),
-    counted("watches", &[Counter::WatchEvents]),
-    counted("lockers", &[Counter::LocksTaken]),
-    marked("users", &[CoveragePoint::Authenticated]),
-    marked("load", &[CoveragePoint::LoadAnswered]),
+    from_coverage_points("native_clients", &[CoveragePoint::NativeAnswered]),
+    from_coverage_points("random_clients", &[CoveragePoint::RandomAnswered]),
+    from_coverage_points("bank_clients", &[CoveragePoint::BankAnswered]),
+    from_coverage_points("etcd_clients", &[CoveragePoint::EtcdAnswered]),
+    from_counters("watches", &[Counter::WatchEvents]),
+    from_counters("lockers", &[Counter::LocksTaken]),
+    from_coverage_points("users", &[CoveragePoint::Authenticated]),
+    from_coverage_points("load", &[CoveragePoint::LoadAnswered]),
     // Families of faults.
-    counted("lost_messages", &[Counter::MessagesDropped, Counter::FramesDamaged, Counter::MessagesOverflowed]),
-    counted("late_messages", &[Counter::MessagesReordered, Counter::MessagesLate, Counter::MessagesStuck]),
-    counted("partitions", &[Counter::MessagesCutOff]),
-    counted("crashes", &[Counter::CrashesProcess]),
-    counted("power_losses", &[Counter::CrashesPower]),
-    counted("pauses", &[Counter::Pauses]),
-    counted("slow_members", &[Counter::DiskSlow, Counter::LinksSlow]),
-    counted("disk_errors", &[Counter::DiskErrors, Counter::DiskFullErrors]),
-    counted("rot", &[Counter::RotBody, Counter::RotSlot, Counter::RotSnapshot, Counter::RotSegment]),
-    counted("rollbacks", &[Counter::SyncsForgotten, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable]),
-    marked("clones", &[CoveragePoint::CloneStopped]),
-    counted("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
-    counted("clock_drift", &[Counter::ClocksSkewed]),
-    counted("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),
-    counted("wrong_dates", &[Counter::DatesSet]),
-    counted("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
-    // What operators do and choose.
-    marked("default_settings", &[CoveragePoint::DefaultSettings]),
-    counted("handovers", &[Counter::Transfers]),
-    marked("member_changes", &[CoveragePoint::MembersChanged]),
-    marked("automatic_replacement", &[CoveragePoint::ReplacedAutomatically]),
-    marked("undo", &[CoveragePoint::UndoApplied]),
-    marked("archive", &[CoveragePoint::ArchiveReplayed]),
-    marked("restore", &[CoveragePoint::RestoredStart]),
-    counted("leader_leases", &[Counter::LeaseReads]),
+    from_counters("lost_messages", &[Counter::MessagesDropped, Counter::FramesDamaged, Counter::MessagesOverflowed]),
+    from_counters("late_messages", &[Counter::MessagesReordered, Counter::MessagesLate, Counter::MessagesStuck]),
+    from_counters("partitions", &[Counter::MessagesCutOff]),
+    from_counters("crashes", &[Counter::CrashesProcess]),
+    from_counters("power_losses", &[Counter::CrashesPower]),
+    from_counters("pauses", &[Counter::Pauses]),
+    from_counters("slow_members", &[Counter::DiskSlow, Counter::LinksSlow]),
+    from_counters("disk_errors", &[Counter::DiskErrors, Counter::DiskFullErrors]),
+    from_counters("rot", &[Counter::RotBody, Counter::RotSlot, Counter::RotSnapshot, Counter::RotSegment]),
+    from_counters(
+        "rollbacks",
+        &[Counter::SyncsForgotten, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable],
+    ),
+    from_coverage_points("clones", &[CoveragePoint::CloneStopped]),
+    from_counters("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
+    from_counters("clock_drift", &[Counter::ClocksSkewed]),
+    from_counters("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),
+    from_counters("wrong_dates", &[Counter::DatesSet]),
+    from_counters("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
+    // Settings, and actions of operators.
+    from_coverage_points("default_settings", &[CoveragePoint::DefaultSettings]),
+    from_counters("handovers", &[Counter::Transfers]),
+    from_coverage_points("member_changes", &[CoveragePoint::MembersChanged]),
+    from_coverage_points("automatic_replacement", &[CoveragePoint::ReplacedAutomatically]),
+    from_coverage_points("undo", &[CoveragePoint::UndoApplied]),
+    from_coverage_points("archive", &[CoveragePoint::ArchiveReplayed]),
+    from_coverage_points("restore", &[CoveragePoint::RestoredStart]),
+    from_counters("leader_leases", &[Counter::LeaseReads]),
 ];
 
-/// The pairs that need not meet, each with its reason.
-pub const SENSELESS_PAIRS: &[(&str, &str)] = &[
+/// The pairs of features that no run has to combine, each with the reason.
+pub const EXEMPT_PAIRS: &[(&str, &str)] = &[
     ("clock_jumps+leader_leases", "a leader lease promises nothing if a monotonic clock jumps"),
     ("default_settings+leader_leases", "leader leases are off by default"),
 ];
 
-/// The positions of the two features of each pair.
+/// All pairs of features, as positions in `FEATURES`.
 fn pairs() -> impl Iterator<Item = (usize, usize)> {
-    (0..FEATURES.len()).flat_map(|one| (one + 1..FEATURES.len()).map(move |other| (one, other)))
+    (0..FEATURES.len()).flat_map(|first| (first + 1..FEATURES.len()).map(move |second| (first, second)))
 }
 
+/// The name of each pair of features, such as `pauses+undo`.
 pub fn pair_names() -> impl Iterator<Item = String> {
-    pairs().map(|(one, other)| format!("{}+{}", FEATURES[one].name, FEATURES[other].name))
+    pairs().map(|(first, second)| format!("{}+{}", FEATURES[first].name, FEATURES[second].name))
 }
 
-/// The number of runs in which each pair has met.
+/// For each pair of features, the number of runs in which both took effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PairCounts(Vec<u64>);
 
@@ -86,18 +91,18 @@ impl Default for PairCounts {
 
 impl PairCounts {
     pub fn add(&mut self, outcome: &Outcome) {
-        let has_taken_effect = |Feature { counters, marks, .. }: &Feature| {
-            counters.iter().any(|it| outcome.counters.get(*it) > 0)
-                || marks.iter().any(|it| outcome.coverage.contains(*it))
+        let has_taken_effect = |Feature { counters, points, .. }: &Feature| {
+            counters.iter().any(|counter| outcome.counters.get(*counter) > 0)
+                || points.iter().any(|point| outcome.coverage.contains(*point))
         };
         let present: Vec<bool> = FEATURES.iter().map(has_taken_effect).collect();
-        for (runs, (one, other)) in self.0.iter_mut().zip(pairs()) {
-            *runs += u64::from(present[one] && present[other]);
+        for (runs, (first, second)) in self.0.iter_mut().zip(pairs()) {
+            *runs += u64::from(present[first] && present[second]);
         }
     }
 
     pub fn merge(&mut self, other: &Self) {
-        self.0.iter_mut().zip(&other.0).for_each(|(mine, theirs)| *mine += theirs);
+        self.0.iter_mut().zip(&other.0).for_each(|(runs, other_runs)| *runs += other_runs);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (String, u64)> + '_ {
@@ -110,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn features_meet_only_within_one_run() {
+    fn pairs_count_only_features_of_the_same_run() {
         let mut counts = PairCounts::default();
         for counter in [Counter::Pauses, Counter::RotSlot] {
             let mut outcome = Outcome::default();
@@ -118,12 +123,12 @@ mod tests {
             outcome.coverage.insert(CoveragePoint::UndoApplied);
             counts.add(&outcome);
         }
-        let met: Vec<String> = counts.iter().filter(|(_, runs)| *runs > 0).map(|(name, _)| name).collect();
-        assert_eq!(met, ["pauses+undo", "rot+undo"]);
+        let combined_pairs: Vec<String> = counts.iter().filter(|(_, runs)| *runs > 0).map(|(name, _)| name).collect();
+        assert_eq!(combined_pairs, ["pauses+undo", "rot+undo"]);
     }
 
     #[test]
-    fn senseless_pairs_exist() {
-        assert!(SENSELESS_PAIRS.iter().all(|(pair, _)| pair_names().any(|name| name == *pair)));
+    fn exempt_pairs_exist() {
+        assert!(EXEMPT_PAIRS.iter().all(|(pair, _)| pair_names().any(|name| name == *pair)));
     }
 }

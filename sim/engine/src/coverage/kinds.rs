@@ -1,4 +1,4 @@
-//! The variants of messages, requests, answers and options. Each variant is a coverage goal: it must occur in some run
+//! The variants of messages, requests, replies and options. Each variant is a coverage goal: it must occur in some run
 //! of a campaign (the combined runs of a sweep).
 //!
 //! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed. The
@@ -60,7 +60,8 @@ kinds! {
         Probe ProbeAck ForwardChange ChangeReply Progress Clock Ping Pong Challenge ChallengeAck Forked
     } never { ClusterQuery };
     ForwardOutcome { Proposed Rejected Overloaded Received } never { Invalid };
-    // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
+    // The lifecycle's `Gate` closes a connection to another cluster before any `Hello` is sent. The other `never`
+    // variants are rare.
     LinkRejection { Incarnation Disk OldCopy } never { Version Genesis Cluster NotAMember Taken Clone Outdated };
     Quarantine { OldCopy Forked ClusterConflict TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
@@ -79,7 +80,7 @@ kinds! {
     Denial { NoUser Credentials Forbidden } never { ForbiddenBecause };
     ReadMode { Leader Participant Stale };
     StoreCommand { Get Exists Count List Put Delete Cas } never { Append };
-    // The answers in the `never` list do not occur as long as replies stay below their size limit.
+    // The replies in the `never` list do not occur as long as replies stay below their size limit.
     CommandReply {
         Value Missing Exists Count List Written Deleted Swapped NotSwapped
     } never { Omitted Error Unrecorded };
@@ -92,7 +93,7 @@ kinds! {
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
         RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl
     };
-    // `IsAncestor` is not a goal: only the real driver of a follower sends it.
+    // `IsAncestor` is not a goal: only the real driver of an archive writer sends it.
     BackupRequest { Follow Read Report } never { IsAncestor };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
@@ -113,14 +114,14 @@ kinds! {
         Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Sizes Stream Done Auth Changes
         LeasePage UndoPlan
     };
-    // `Malformed` is not a goal: a member refuses a malformed request before proposing it, so the store never executes
-    // one. `Full` needs megabytes above the quota.
+    // `Malformed` is not a goal: a member rejects a malformed request before proposing it, so the store never executes
+    // one. `Full` occurs only when the store is megabytes above its quota.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
         TimeTooOld DoubtfulTime OverQuota TooManyLeases
     } never { Malformed Full };
-    // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
-    // `Report::Leader` covers it instead.
+    // A recipe counts as covered once a client has acquired its lock, permit or leadership. The observer recipe
+    // acquires nothing, so `Report::Leader` covers it instead.
     LockRequestKind { Lock Election Semaphore Lease Contender };
     RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };
     Report { Waiting Held Unconfirmed Retrying Proclaimed NotProclaimed Leader Ended };
@@ -134,9 +135,9 @@ kinds! {
     Ignored {
         NotRunning Unverified Unsolicited OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { NotAMember Impostor UnknownOp };
-    // `State` is not a goal: a leader whose state has diverged stops only if so many members differ
-    // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
-    // An old copy usually meets the evidence for its quarantine before it is `Superseded`.
+    // `State` is not a goal: a leader whose state has diverged stops only if so many members differ from it that no
+    // majority can agree with it. A simulated learner is never `TooSmall`. A member that starts from an old copy of its
+    // data directory is usually quarantined before it can be `Superseded`.
     Fault { Disk Memory Removed } never { Superseded State TooSmall Outdated };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };

@@ -1,7 +1,7 @@
 //! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
 //! The goals are:
-//! - situations ([`CoveragePoint`]), which `sometimes!` records where they are detected;
+//! - coverage points ([`CoveragePoint`]), which the macro `sometimes!` records where they are detected;
 //! - the methods of etcd;
 //! - the variants of messages and options ([`kinds`]);
 //! - the boundary values of settings ([`limits`]);
@@ -10,10 +10,10 @@
 //! A campaign counts the runs that reach each goal. `sim covers` fails if a goal is never reached, or if one of the
 //! simulator's event counters stays at zero.
 //!
-//! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
+//! Cases that a few thousand seeds reach only by chance are not listed, because they would make CI flaky.
 //!
-//! In the descriptions below, the *stable members* are those whose faults end (they are *healed*), and which must then
-//! make progress. A *claim* is a client's hold on a lock, on a permit of a semaphore, or on leadership in an election.
+//! In the descriptions below, the *stable members* are those whose faults the simulator ends (it *heals* them), and
+//! which must then make progress. The descriptions also appear in the reports of `sim`.
 
 pub mod etcd_methods;
 pub(crate) mod features;
@@ -29,7 +29,7 @@ use kinds::Kind;
 
 macro_rules! coverage_points {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
-        /// A situation that some run should reach.
+        /// A state or event that some run should reach.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(usize)]
         pub enum CoveragePoint {
@@ -37,7 +37,7 @@ macro_rules! coverage_points {
         }
 
         impl CoveragePoint {
-            /// All situations, in the order of their discriminants.
+            /// All coverage points, in the order of their discriminants.
             pub const ALL: &'static [CoveragePoint] = &[$(CoveragePoint::$name,)*];
 
             /// The stable name used in reports.
@@ -45,7 +45,7 @@ macro_rules! coverage_points {
                 match self { $(CoveragePoint::$name => $text,)* }
             }
 
-            /// A description of the situation for readers.
+            /// The description of the coverage point, which is taken from its doc comment.
             pub fn about(self) -> &'static str {
                 match self { $(CoveragePoint::$name => concat!($($doc),*),)* }
             }
@@ -56,9 +56,9 @@ macro_rules! coverage_points {
 coverage_points! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
-    /// The cluster starts with three or five members, and with the quorum and the modes that are shipped.
+    /// The cluster starts with three or five members, and with the default quorum and modes.
     ShippedModes = "shipped_modes",
-    /// A stale read reaches a member that has been without a leader for too long to know the caller's rights.
+    /// A stale read reaches a member that has been without a leader for too long to know the caller's permissions.
     RightsOutdated = "rights_outdated",
     /// A gateway aborts a stream whose client has made no progress for too long.
     EtcdStreamStalled = "etcd_stream_stalled",
@@ -66,23 +66,23 @@ coverage_points! {
     CompactedByAge = "compacted_by_age",
     /// In a run with quiet periods, a session expires while other clients keep theirs.
     SessionExpired = "session_expired",
-    /// In such a run, a token of an etcd client expires.
+    /// In a run with quiet periods, a token of an etcd client expires.
     TokenExpired = "token_expired",
-    /// In such a run, the lease that a gateway has granted for a `Lock` without one expires.
+    /// In a run with quiet periods, a lease expires that a gateway has granted for a `Lock` call without a lease.
     DefaultLeaseExpired = "default_lease_expired",
-    /// In such a run, a member frees the snapshot that it has kept in memory for a backup.
+    /// In a run with quiet periods, a member frees the snapshot that it has kept in memory for a backup.
     IdleSnapshotFreed = "idle_snapshot_freed",
     /// A leader hands over to a member with a better role that has led before in this epoch.
     HandoverAfterWait = "handover_after_wait",
-    /// A leader that a change has made a reader hands over.
+    /// A leader hands over because a change of the configuration has made it a reader.
     ReaderHandsOver = "reader_hands_over",
-    /// A reader answers a write.
+    /// A reader responds to a write.
     ReaderRespondsToWrite = "reader_answers_write",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
-    /// A zone stays lost for longer than an election may take, and the other members go on.
+    /// A zone stays down for longer than an election may take, and the other members keep serving.
     ZoneLossSurvived = "zone_loss_survived",
-    /// A zone stays lost that long, and the cluster cannot go on without it.
+    /// A zone stays down for longer than an election may take, and the cluster cannot make progress without it.
     ZoneLossStops = "zone_loss_stops",
     /// A recovery without the disks of a lost zone lacks chosen entries.
     ZoneLossLosesWrites = "zone_loss_loses_writes",
@@ -96,27 +96,27 @@ coverage_points! {
     WindowFull = "window_full",
     /// A member defers executing a large batch until its pending messages and writes have been issued.
     ExecutesLater = "executes_later",
-    /// A native client gets the answer to an operation of the workload.
+    /// A native client gets the reply to an operation of the workload.
     NativeAnswered = "native_answered",
-    /// A client with random requests gets an answer.
+    /// A client with random requests gets a reply.
     RandomAnswered = "random_answered",
-    /// A bank client gets an answer.
+    /// A bank client gets a reply.
     BankAnswered = "bank_answered",
-    /// A gateway answers an etcd call.
+    /// A gateway responds to an etcd call.
     EtcdAnswered = "etcd_answered",
-    /// A write of a load is answered.
+    /// A write that the action `load` has generated gets a reply.
     LoadAnswered = "load_answered",
-    /// A native client gets an answer while authentication is on.
+    /// A native client gets a reply while authentication is on.
     Authenticated = "authenticated",
     /// The cluster of the run starts from a backup.
     RestoredStart = "restored_start",
-    /// A request that applies an undo is answered.
+    /// A request that applies an undo gets a reply.
     UndoApplied = "undo_applied",
     /// A key changes between the plan of an undo and its write.
     UndoConflict = "undo_conflict",
     /// A request that applies an undo is sent again, for example after an unknown outcome.
     UndoRepeated = "undo_repeated",
-    /// A leader repairs damaged records on its own disk from its peers.
+    /// A leader repairs corrupt records on its own disk from its peers.
     LeaderRepaired = "leader_repaired",
     /// A batch replaces a different one that an earlier view had stored on the same disk.
     Overwritten = "overwritten",
@@ -125,9 +125,9 @@ coverage_points! {
     LateAfterThreeViews = "late_after_three_views",
     /// In one recovery, a member finds corrupt records, and also finds that its log is incomplete.
     RottenAndLost = "rotten_and_lost",
-    /// After damage to a disk, the intact stable members form a phase 1 quorum only if repaired disks count.
+    /// After corruption on a disk, the intact stable members form a phase 1 quorum only if repaired disks count.
     ReliesOnRepairedCopy = "repaired_copy_counts",
-    /// The newest record on a disk is damaged, and the journal syncs two copies of each header (`Seal::Eager`).
+    /// The newest record on a disk is corrupted, and the journal syncs two copies of each header (`Seal::Eager`).
     NewestRecordRots = "newest_record_rots",
     /// A leader dies before it has executed a chosen batch.
     LeaderDiesEarly = "leader_dies_early",
@@ -155,7 +155,7 @@ coverage_points! {
     RefusedNoLeader = "refused_no_leader",
     /// A requested transfer of leadership succeeds.
     TransferDone = "transfer_done",
-    /// A leader refuses a transfer, because no successor can lead, or its own proposals are not executed in time.
+    /// A leader rejects a transfer, because no successor can lead, or its own proposals are not executed in time.
     TransferRefused = "transfer_refused",
     /// A leader has stepped down for a transfer, and does not hear from a new leader in time.
     TransferLost = "transfer_lost",
@@ -173,7 +173,7 @@ coverage_points! {
     ChangeDuringRepair = "change_during_repair",
     /// A member sends the events of one revision in several messages.
     RevisionFragmented = "revision_fragmented",
-    /// A retried write gets the brief form of its reply, because the sessions had no room for the whole reply.
+    /// A retried write gets only a summary of its reply, because the whole reply did not fit into the cache of replies.
     ReplySummary = "brief_reply",
     /// While other members have faults, the stable members are undisturbed so long that they must serve, and they do.
     ServedDuringFaults = "served_beside_faults",
@@ -181,23 +181,23 @@ coverage_points! {
     BackupCopied = "backup_copied",
     /// The replacement for a lost disk enters an epoch in which it votes.
     NewDiskVotes = "new_disk_votes",
-    /// A new disk has asked for the vote itself, and has got it.
+    /// A member with a new data directory has itself requested to become a voter, and has become one.
     ReplacedAutomatically = "replaced_automatically",
-    /// A clone of a running member is refused, and stops.
+    /// A clone of a running member is rejected, and stops.
     CloneStopped = "clone_stopped",
     /// A cluster is rebuilt from only some of its disks, which include a phase 1 quorum.
     Rebuilt = "rebuilt",
     /// A cluster is rebuilt from too few disks, after an operator has accepted the loss of writes.
     RebuiltWithLoss = "rebuilt_with_loss",
-    /// A survivor refuses to take over.
+    /// A surviving member rejects a request to take over the cluster.
     TakeoverRefused = "takeover_refused",
     /// A member ignores `--force-new-cluster`, because its previous start had it too.
     ForceIgnored = "force_ignored",
-    /// A connection takes the place of a link.
+    /// A new connection replaces an existing link between two members.
     LinkReplaced = "link_replaced",
     /// A state is restored from an archive: from a full backup and segments of later changes.
     ArchiveReplayed = "archive_replayed",
-    /// An archive has a gap, and a restore to a moment in that gap is refused.
+    /// An archive has a gap, and a restore to a point in time within that gap is rejected.
     ArchiveGap = "archive_gap",
     /// The client that writes an archive deletes an old object.
     ArchivePruned = "archive_pruned",
@@ -213,23 +213,23 @@ coverage_points! {
     PermitsShared = "permits_shared",
     /// The winner of an election replaces its value.
     Proclaimed = "proclaimed",
-    /// An attempt by the winner of an election to replace its value is refused.
+    /// An attempt by the winner of an election to replace its value is rejected.
     ProclamationRefused = "proclamation_refused",
     /// An observer reports the winner of an election.
     LeaderObserved = "leader_observed",
-    /// The holder of a claim refreshes its lease, and gets no answer in time.
+    /// The holder of a lock, permit or leadership refreshes its lease, and gets no reply in time.
     ClaimInDoubt = "claim_in_doubt",
-    /// A holder loses its claim before it releases it.
+    /// A client loses its lock, permit or leadership before it releases it.
     ClaimLost = "claim_lost",
-    /// A waiter for a claim times out.
+    /// A client times out while it waits for a lock, permit or leadership.
     ClaimGivenUp = "claim_given_up",
     /// The watch of a waiter or an observer ends, because the history is compacted.
     RecipeWatchCompacted = "recipe_watch_compacted",
-    /// A watch that a member has accepted ends, because its user has lost the right to read the keys.
+    /// A watch that a member has accepted ends, because its user has lost the permission to read the keys.
     WatchLostRight = "watch_lost_right",
     /// A request is denied, because its user was deleted or got a new password after the login.
     LoginOutdated = "login_outdated",
-    /// A write in the session of another user is refused.
+    /// A write in the session of another user is rejected.
     ForeignSessionRefused = "foreign_session_refused",
     /// An etcd call gets its reply as JSON.
     EtcdJson = "etcd_json",
@@ -243,27 +243,28 @@ coverage_points! {
     EtcdWatchFragment = "etcd_watch_fragment",
     /// An etcd watch gets a progress notification.
     EtcdWatchProgress = "etcd_watch_progress",
-    /// An etcd client gets the answer to a progress request.
+    /// An etcd client gets the response to a progress request.
     EtcdStreamProgress = "etcd_stream_progress",
-    /// An etcd read is refused, because its revision is compacted.
+    /// An etcd read is rejected, because its revision is compacted.
     EtcdReadCompacted = "etcd_read_compacted",
     /// An etcd client gets a range that its gateway has read in several pages.
     EtcdRangePaged = "etcd_range_paged",
-    /// An etcd call is refused for lack of space, in a run with a quota and without alarms.
+    /// An etcd call is rejected for lack of space, in a run with a quota and without alarms.
     EtcdAboveQuota = "etcd_above_quota",
-    /// An etcd call is refused because an etcd client has raised the alarm `CORRUPT`.
+    /// An etcd call is rejected because an etcd client has raised the alarm `CORRUPT`.
     EtcdCorruptAlarm = "etcd_corrupt_alarm",
     /// An etcd client has made a learner a voter.
     EtcdMemberPromoted = "etcd_member_promoted",
     /// An etcd client has removed a voter.
     EtcdMemberRemoved = "etcd_member_removed",
-    /// The lease of an etcd client ends while the client waits for a lock or for leadership.
+    /// The lease of an etcd client expires or is revoked while the client waits for a lock or for leadership.
     EtcdWaiterExpired = "etcd_waiter_expired",
     /// A repeated `Lock` or `Campaign` wins with the key that an earlier call has created.
     EtcdRetryWon = "etcd_retry_won",
 }
 
-/// The ends of lifetimes. Short runs reach some with shortened settings; those of the profile `long` must reach all.
+/// The coverage points at which something expires after a long time. Short runs reach some of them with shortened
+/// settings. The runs of the profile `long` must reach all.
 pub const LIFETIMES: [CoveragePoint; 7] = [
     CoveragePoint::SessionExpired,
     CoveragePoint::TokenExpired,
@@ -274,20 +275,21 @@ pub const LIFETIMES: [CoveragePoint; 7] = [
     CoveragePoint::CompactedByAge,
 ];
 
-/// Marks a situation as reached if the condition holds.
+/// Records a coverage point as reached if the condition holds.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __sometimes {
-    ($outcome:expr, $mark:ident, $condition:expr) => {{
+    ($outcome:expr, $point:ident, $condition:expr) => {{
         let covered: bool = $condition;
         if covered {
-            $outcome.coverage.insert($crate::internals::coverage::CoveragePoint::$mark);
+            $outcome.coverage.insert($crate::internals::coverage::CoveragePoint::$point);
         }
     }};
 }
 pub use __sometimes as sometimes;
 
-/// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
+/// The total number of coverage points, etcd methods, variants, boundary values and lowered limits. The goals are
+/// numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = CoveragePoint::ALL.len();
 const FIRST_KIND: usize = FIRST_METHOD + ETCD_METHODS.len();
@@ -296,15 +298,15 @@ const FIRST_LOWERED: usize = FIRST_LIMIT + limits::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
-    let marks = CoveragePoint::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
-    let marks =
-        marks.chain(ETCD_METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
+    let points = CoveragePoint::ALL.iter().map(|point| (point.name().to_string(), point.about()));
+    let points =
+        points.chain(ETCD_METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
     let lowered = lowered::LOWERED.iter().map(|limit| (format!("limit_reached:{}", limit.key), "a limit of the code"));
-    marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting"))).chain(lowered)
+    points.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting"))).chain(lowered)
 }
 
-/// The goals that a run reached.
+/// The goals that a run has reached, as one bit per goal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Coverage([u64; GOAL_COUNT.div_ceil(64)]);
 
@@ -317,18 +319,19 @@ impl Coverage {
         self.0[number / 64] >> (number % 64) & 1 == 1
     }
 
-    pub fn insert(&mut self, mark: CoveragePoint) {
-        self.set(mark as usize);
+    /// Records that the run has reached a coverage point.
+    pub fn insert(&mut self, point: CoveragePoint) {
+        self.set(point as usize);
     }
 
-    /// Records that a variant of a message, answer or option has occurred.
+    /// Records that a variant of a message, reply or option has occurred.
     pub fn record_variant(&mut self, kind: &impl Kind) {
         if let Some(number) = kind.number() {
             self.set(FIRST_KIND + number);
         }
     }
 
-    /// Records that the gateway has answered a call of the etcd method at `path`.
+    /// Records that the gateway has responded to a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
         self.insert(CoveragePoint::EtcdAnswered);
         self.set(FIRST_METHOD + ETCD_METHODS.iter().position(|other| *other == path).expect("the method is served"));
@@ -365,16 +368,19 @@ impl Coverage {
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 
+    /// Adds the goals that `other` has reached.
     pub fn merge(&mut self, other: &Coverage) {
         self.0.iter_mut().zip(other.0).for_each(|(word, other_word)| *word |= other_word);
     }
 
+    /// The names of the goals that were reached.
     pub fn names(&self) -> impl Iterator<Item = String> {
         all().enumerate().filter(|(number, _)| self.has(*number)).map(|(_, (name, _))| name)
     }
 
-    pub fn contains(&self, mark: CoveragePoint) -> bool {
-        self.has(mark as usize)
+    /// Whether the run has reached a coverage point.
+    pub fn contains(&self, point: CoveragePoint) -> bool {
+        self.has(point as usize)
     }
 }
 
@@ -396,8 +402,8 @@ impl CoverageCounts {
     }
 
     pub fn merge(&mut self, other: &CoverageCounts) {
-        for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
-            *mine += theirs;
+        for (runs, other_runs) in self.0.iter_mut().zip(&other.0) {
+            *runs += other_runs;
         }
     }
 
@@ -418,19 +424,19 @@ mod tests {
         assert_eq!(names.len(), GOAL_COUNT);
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{names:?}");
-        let mut one = Coverage::default();
-        let mut all = Coverage::default();
-        one.insert(CoveragePoint::TwoLeaders);
-        one.insert(CoveragePoint::TwoLeaders);
-        one.record_variant(&ReadMode::Stale);
-        (0..GOAL_COUNT).for_each(|number| all.set(number));
+        let mut partial = Coverage::default();
+        let mut complete = Coverage::default();
+        partial.insert(CoveragePoint::TwoLeaders);
+        partial.insert(CoveragePoint::TwoLeaders);
+        partial.record_variant(&ReadMode::Stale);
+        (0..GOAL_COUNT).for_each(|number| complete.set(number));
         let mut covered = CoverageCounts::default();
         let mut others = CoverageCounts::default();
-        covered.add(&one);
-        others.add(&all);
+        covered.add(&partial);
+        others.add(&complete);
         covered.merge(&others);
-        let twice: Vec<String> = covered.iter().filter(|(_, runs)| *runs == 2).map(|(name, _)| name).collect();
-        assert_eq!(twice, ["two_leaders", "ReadMode::Stale"]);
+        let reached_twice: Vec<String> = covered.iter().filter(|(_, runs)| *runs == 2).map(|(name, _)| name).collect();
+        assert_eq!(reached_twice, ["two_leaders", "ReadMode::Stale"]);
         assert_eq!(covered.iter().map(|(_, runs)| runs).sum::<u64>(), GOAL_COUNT as u64 + 2);
     }
 }

@@ -110,20 +110,21 @@ impl Coverage {
     }
 
     fn record_range(&mut self, range: Range<'_>) {
-        let Range { keys, at, limit, order: Order { by, descending }, part, modified, created, continuation } = range;
-        let plain = Range::new(keys);
+        let Range { keys, at, limit, order: Order { by: sort_by, descending }, part, modified, created, continuation } =
+            range;
+        let default_range = Range::new(keys);
         self.record_variant(&keys);
-        self.record_variant(&by);
+        self.record_variant(&sort_by);
         self.record_variant(&part);
         self.record_options([
             (StoreOption::RangeAtRevision, at != Revision(0)),
             (StoreOption::RangeAtNegativeRevision, at == Range::NEGATIVE_REVISION),
             (StoreOption::RangeContinuation, continuation.is_some()),
             (StoreOption::RangeInsideTransaction, continuation.is_some_and(|changes| changes > 0)),
-            (StoreOption::RangeLimit, limit != plain.limit),
+            (StoreOption::RangeLimit, limit != default_range.limit),
             (StoreOption::RangeDescending, descending),
-            (StoreOption::RangeModifiedFilter, modified != plain.modified),
-            (StoreOption::RangeCreatedFilter, created != plain.created),
+            (StoreOption::RangeModifiedFilter, modified != default_range.modified),
+            (StoreOption::RangeCreatedFilter, created != default_range.created),
         ]);
     }
 

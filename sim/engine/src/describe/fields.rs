@@ -1,52 +1,54 @@
-//! Puts any structured value into words. Requests of etcd become commands in the style of `etcdctl`.
+//! Formats any structured value as readable text. Requests of etcd become commands in the style of `etcdctl`.
 //!
-//! The fields are read from the output of `Debug`, which is the only reflection that all these types have. So a new
-//! method or field appears without any code here, and a violation hides no field in which two values differ.
+//! The fields are parsed from the output of `Debug`, which is the only reflection that all these types have. So a new
+//! method or field appears without any code here, and the message of a violation includes every field in which two
+//! values could differ.
 
 use super::{joined, quoted, transaction};
 use std::fmt::Debug;
 
-/// Fields in which a list of numbers is a text.
+/// The fields whose lists of numbers are byte strings, and are shown as text.
 const TEXT_FIELDS: [&str; 9] = ["key", "keys", "value", "prefix", "end", "next", "from", "name", "after"];
-/// Fields of every reply of etcd that say nothing about its request.
+/// Fields that every reply of etcd has. They are omitted, because they say nothing about the request.
 const ROUTINE_FIELDS: [&str; 2] = ["cluster_id", "raft_term"];
 
-/// A value in words. Fields that are zero, false or empty are left out.
+/// Formats a value as readable text. Fields that are zero, false or empty are left out.
 pub fn summarize(value: &dyn Debug) -> String {
     let text = Value::read(&mut format!("{value:?}").as_str(), "").text();
     if text.is_empty() { "(empty)".into() } else { text }
 }
 
-/// A value as a command, with its fields as options.
+/// Formats a value as a command line, with its fields as options.
 pub(super) fn command(value: &dyn Debug) -> String {
     Value::read(&mut format!("{value:?}").as_str(), "").command()
 }
 
+/// A value that was parsed from its `Debug` output.
 #[derive(Default)]
 struct Value {
-    /// The name of a type or variant, or else a literal. A list has none.
+    /// The name of a type or variant, or else a literal. It is empty for a list.
     name: String,
     is_string: bool,
-    /// The items of a list or tuple have no names.
+    /// The name and value of each field. The items of a list or tuple have empty names.
     fields: Vec<(String, Value)>,
 }
 
 impl Value {
-    /// Reads the value of `field` from the beginning of `rest`.
+    /// Parses the value of `field` from the beginning of `rest`, and advances `rest` past that value.
     fn read(rest: &mut &str, field: &str) -> Self {
         if let Some(string) = rest.strip_prefix("b\"").or(rest.strip_prefix('"')) {
             let mut is_escaped = false;
-            let is_end = |it| {
+            let is_end = |character| {
                 let was_escaped = is_escaped;
-                is_escaped = it == '\\' && !was_escaped;
-                it == '"' && !was_escaped
+                is_escaped = character == '\\' && !was_escaped;
+                character == '"' && !was_escaped
             };
             let text;
             (text, *rest) = string.split_once(is_end).unwrap_or((string, ""));
             return Self::string(text);
         }
         let name;
-        (name, *rest) = rest.split_at(rest.find(|it| ",()[]{}".contains(it)).unwrap_or(rest.len()));
+        (name, *rest) = rest.split_at(rest.find(|character| ",()[]{}".contains(character)).unwrap_or(rest.len()));
         let mut value = Self { name: name.trim().into(), ..Self::default() };
         if let Some(inner) = rest.strip_prefix(['(', '[', '{']) {
             *rest = inner;
@@ -54,7 +56,7 @@ impl Value {
         }
         if value.name.is_empty()
             && TEXT_FIELDS.contains(&field)
-            && let Ok(bytes) = value.fields.iter().map(|(_, it)| it.name.parse()).collect::<Result<Vec<u8>, _>>()
+            && let Ok(bytes) = value.fields.iter().map(|(_, item)| item.name.parse()).collect::<Result<Vec<u8>, _>>()
         {
             return Self::string(&bytes.escape_ascii().to_string());
         }
@@ -73,10 +75,11 @@ impl Value {
                 *rest = rest.get(1..).unwrap_or_default();
                 return;
             }
-            let (word, after) =
-                rest.split_at(rest.find(|it: char| !it.is_alphanumeric() && !"_#".contains(it)).unwrap_or(0));
+            let (identifier, after) = rest.split_at(
+                rest.find(|character: char| !character.is_alphanumeric() && !"_#".contains(character)).unwrap_or(0),
+            );
             let field;
-            (field, *rest) = after.strip_prefix(": ").map_or(("", *rest), |after| (word, after));
+            (field, *rest) = after.strip_prefix(": ").map_or(("", *rest), |after| (identifier, after));
             let value = Self::read(rest, if field.is_empty() { outer_field } else { field });
             self.fields.push((field.trim_start_matches("r#").into(), value));
         }
@@ -90,7 +93,7 @@ impl Value {
         !self.is_string && (self.name.ends_with("Request") || self.name.ends_with("Response"))
     }
 
-    /// Whether the value may stand for a `oneof` of protobuf.
+    /// Whether the value may be the variant of a protobuf `oneof` that only wraps a request or a response.
     fn is_wrapper(&self) -> bool {
         self.name.contains("Request") || self.name.contains("Response")
     }
@@ -119,7 +122,9 @@ impl Value {
     /// The name as lower-case words.
     fn title(&self) -> String {
         let name = self.name.trim_end_matches("Request");
-        let spaced = |it: char| it.is_ascii_uppercase().then_some(' ').into_iter().chain([it.to_ascii_lowercase()]);
+        let spaced = |character: char| {
+            character.is_ascii_uppercase().then_some(' ').into_iter().chain([character.to_ascii_lowercase()])
+        };
         name.chars().flat_map(spaced).collect::<String>().trim().into()
     }
 
@@ -184,6 +189,7 @@ impl Value {
         joined(self.shown_fields().map(|(field, value)| value.labelled(&field.replace('_', " "))), separator)
     }
 
+    /// Formats the value after its label. For `true`, the label alone is enough.
     fn labelled(self, label: &str) -> String {
         let is_string = self.is_string;
         match self.text() {

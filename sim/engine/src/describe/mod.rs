@@ -1,4 +1,4 @@
-//! How traces, stories, diagrams and violations write requests, answers, times and indexes.
+//! Formats requests, replies, times and indexes for traces, explanations, diagrams and violations.
 
 mod fields;
 mod store;
@@ -13,17 +13,17 @@ use iosdb_core::backup::RESTORE_GAP;
 /// No log of a simulated run has this many entries.
 const LOG_LENGTH_MAX: u64 = 1 << 24;
 
-/// A value in the text of a violation. The backticks keep it out of the violation's `property`.
+/// Formats a value for the message of a violation. It is put in backticks, so that `Violation::property` omits it.
 pub fn cited(value: &dyn std::fmt::Debug) -> String {
     format!("`{}`", summarize(value))
 }
 
-/// A time of the run, rounded down to a millisecond.
+/// Formats a point in simulated time as seconds, rounded down to a millisecond.
 pub fn clock(nanos: u64) -> String {
     format!("{}.{:03} s", nanos / 1_000_000_000, nanos / 1_000_000 % 1000)
 }
 
-/// A duration with two or three digits, and a unit as in a scenario.
+/// Formats a duration with at most three digits, and with a unit as in a scenario.
 pub fn duration(nanos: u64) -> String {
     let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1000, "us")];
     let (unit, name) = units.into_iter().find(|(unit, _)| nanos >= *unit).unwrap_or((1, "ns"));
@@ -33,15 +33,16 @@ pub fn duration(nanos: u64) -> String {
     }
 }
 
-/// Shortens the durations in a text that quotes no client's data.
+/// Rounds the durations in a text. The text must not quote a client's data, which could be mistaken for a duration.
 pub fn with_short_durations(text: &str) -> String {
     replace_words(text, |word| {
-        let span: iosdb_core::Nanos = word.parse().ok()?;
-        (word.len() > "1000ms".len() || word.ends_with("00us")).then(|| duration(span.0))
+        let length: iosdb_core::Nanos = word.parse().ok()?;
+        (word.len() > "1000ms".len() || word.ends_with("00us")).then(|| duration(length.0))
     })
 }
 
-/// Writes the fifth index after a restore as `1:5`, not as 4294967301. The text must quote no client's data.
+/// Writes the fifth index after a restore as `1:5`, not as 4294967301. The text must not quote a client's data, which
+/// could be mistaken for an index.
 pub fn with_short_indexes(text: &str) -> String {
     replace_words(text, |word| {
         let offset = word.parse::<u64>().ok()?.checked_sub(RESTORE_GAP)?;
@@ -50,7 +51,7 @@ pub fn with_short_indexes(text: &str) -> String {
 }
 
 fn replace_words(text: &str, replace: impl Fn(&str) -> Option<String>) -> String {
-    let is_separator = |it: char| !it.is_ascii_alphanumeric();
+    let is_separator = |character: char| !character.is_ascii_alphanumeric();
     let mut result = String::with_capacity(text.len());
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
@@ -65,9 +66,10 @@ pub fn shortened(text: &str, length: usize) -> String {
     text.char_indices().nth(length).map_or_else(|| text.to_string(), |(end, _)| format!("{}…", &text[..end]))
 }
 
-/// Puts quotes around an escaped key or value, unless it is plainly one word.
+/// Puts quotes around an escaped key or value, unless it is not empty and has only letters, digits and `/._-~`.
 fn quoted(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "/._-~".contains(it));
+    let is_plain = !text.is_empty()
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || "/._-~".contains(character));
     if is_plain { text.to_string() } else { format!("\"{text}\"") }
 }
 
@@ -76,6 +78,7 @@ fn joined(parts: impl IntoIterator<Item = String>, separator: &str) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(separator)
 }
 
+/// Formats a transaction. One without conditions and without an `else` branch is shown as just its operations.
 fn transaction(conditions: &str, then: &str, otherwise: &str) -> String {
     if conditions.is_empty() && otherwise.is_empty() && !then.is_empty() {
         return then.to_string();

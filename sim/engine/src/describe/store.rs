@@ -1,18 +1,18 @@
-//! Requests and replies of the store in the words of its [text commands](iosdb_store::text). What those cannot say is
-//! written in their style.
+//! Formats requests and replies of the store in the syntax of its [text commands](iosdb_store::text). Operations and
+//! options that this syntax lacks are written in the same style.
 
 use super::{duration, fields::command, joined, quoted, shortened, summarize, transaction};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, Part, Put, PutLease, Range, Relation, Target, text::format_reply};
 
-/// Longer keys and values are cut.
-const WORD_CHARS_MAX: usize = 40;
+/// Keys and values with more characters than this are truncated.
+const DATA_CHARS_MAX: usize = 40;
 
 pub fn request_text(request: &[u8]) -> String {
     operations(List::new(request))
 }
 
-/// What the interactive client prints, on one line.
+/// Formats a reply as the interactive client prints it, but on one line.
 pub fn reply_text(request: &[u8], reply: &[u8]) -> String {
     let (Ok(text) | Err(text)) = format_reply(request, reply);
     let escaped = |line: &[u8]| line.escape_ascii().to_string().replace("\\\"", "\"").replace("\\'", "'");
@@ -20,12 +20,12 @@ pub fn reply_text(request: &[u8], reply: &[u8]) -> String {
     if text.is_empty() { "nothing".into() } else { text }
 }
 
-fn word(bytes: &[u8]) -> String {
-    quoted(&shortened(&bytes.escape_ascii().to_string(), WORD_CHARS_MAX))
+fn format_data(bytes: &[u8]) -> String {
+    quoted(&shortened(&bytes.escape_ascii().to_string(), DATA_CHARS_MAX))
 }
 
 fn operations(list: List<'_, Operation<'_>>) -> String {
-    joined(list.into_iter().map_while(|it| it).map(operation), "; ")
+    joined(list.into_iter().map_while(|decoded| decoded).map(operation), "; ")
 }
 
 fn option(is_set: bool, text: impl std::fmt::Display) -> String {
@@ -35,22 +35,22 @@ fn option(is_set: bool, text: impl std::fmt::Display) -> String {
 fn operation(operation: Operation<'_>) -> String {
     let with_lease = |lease| option(lease != LeaseId::NONE, format!("lease {lease}"));
     match operation {
-        Operation::Range(it) => range(it),
+        Operation::Range(request) => range(request),
         Operation::Put(Put { key, value, lease, previous }) => {
             let lease = if let PutLease::To(lease) = lease { with_lease(lease) } else { " --lease keep".into() };
-            let value = value.map_or("--keep-value".into(), word);
-            format!("put {} {value}{lease}{}", word(key), option(previous, "previous"))
+            let value = value.map_or("--keep-value".into(), format_data);
+            format!("put {} {value}{lease}{}", format_data(key), option(previous, "previous"))
         }
         Operation::Delete { keys, limit, previous } => {
             let limit = option(limit != u32::MAX, format!("limit {limit}"));
             format!("delete {}{limit}{}", interval(keys, "--"), option(previous, "previous"))
         }
-        Operation::Increment { key, by } => format!("incr {} {by}", word(key)),
+        Operation::Increment { key, by } => format!("incr {} {by}", format_data(key)),
         Operation::PutSequential { prefix, value, lease } => {
-            format!("put {} {} --sequential{}", word(prefix), word(value), with_lease(lease))
+            format!("put {} {} --sequential{}", format_data(prefix), format_data(value), with_lease(lease))
         }
         Operation::If { compares, then, otherwise } => {
-            let conditions = joined(compares.into_iter().map_while(|it| it).map(condition), " and ");
+            let conditions = joined(compares.into_iter().map_while(|decoded| decoded).map(condition), " and ");
             transaction(&conditions, &operations(then), &operations(otherwise))
         }
         Operation::Grant { lease, ttl } => format!("lease grant {}{}", duration(ttl.0), with_lease(lease)),
@@ -66,36 +66,36 @@ fn operation(operation: Operation<'_>) -> String {
 }
 
 fn range(Range { keys, at, limit, order, part, modified, created, continuation }: Range<'_>) -> String {
-    let usual = Range::new(keys);
+    let default_range = Range::new(keys);
     [
         format!("{} {}", if part == Part::Count { "count" } else { "get" }, interval(keys, "--")),
         option(at != Revision(0), format!("at {at}")),
-        option(limit != usual.limit, format!("limit {limit}")),
+        option(limit != default_range.limit, format!("limit {limit}")),
         option(part == Part::Keys, "keys-only"),
-        option(order.by != usual.order.by, format!("sort-by {}", summarize(&order.by))),
+        option(order.by != default_range.order.by, format!("sort-by {}", summarize(&order.by))),
         option(order.descending, "descending"),
-        option(modified != usual.modified, format!("modified {}..{}", modified.0, modified.1)),
-        option(created != usual.created, format!("created {}..{}", created.0, created.1)),
+        option(modified != default_range.modified, format!("modified {}..{}", modified.0, modified.1)),
+        option(created != default_range.created, format!("created {}..{}", created.0, created.1)),
         option(continuation.is_some(), "continue"),
     ]
     .concat()
 }
 
-/// A command has `dashes` before the word `prefix`, and a condition has none.
+/// Formats a range of keys. `dashes` precedes the keyword `prefix`: it is `--` in a command, and empty in a condition.
 fn interval(keys: Keys<'_>, dashes: &str) -> String {
     match keys {
-        Keys::One(key) => word(key),
+        Keys::One(key) => format_data(key),
         _ if keys == Keys::with_prefix(keys.first(), b"", &mut Vec::new()) => {
-            format!("{dashes}prefix {}", word(keys.first()))
+            format!("{dashes}prefix {}", format_data(keys.first()))
         }
-        Keys::Between(from, to) => format!("{}..{}", word(from), word(to)),
-        Keys::From(from) => format!("{}..", word(from)),
+        Keys::Between(from, to) => format!("{}..{}", format_data(from), format_data(to)),
+        Keys::From(from) => format!("{}..", format_data(from)),
     }
 }
 
 fn condition(Compare { keys, relation, target }: Compare<'_>) -> String {
     let (field, operand) = match target {
-        Target::Value(value) => ("value", word(value)),
+        Target::Value(value) => ("value", format_data(value)),
         Target::Version(version) => ("version", version.to_string()),
         Target::Created(revision) => ("created", revision.to_string()),
         Target::Modified(revision) => ("modified", revision.to_string()),

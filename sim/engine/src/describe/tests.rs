@@ -1,4 +1,4 @@
-//! Tests that people read the words of clients, and few digits.
+//! Tests that requests are shown in the syntax of the text commands, and that times and indexes are shortened.
 
 use super::*;
 

@@ -35,11 +35,12 @@ pub struct Builder {
     diagram: Diagram,
     commentary: Commentary,
     course: Course,
-    /// Its end moves to the time at which the page is full.
+    /// The part of the run to show. When the page is full, the end of the window is set to that time.
     window: Window,
     /// When each message, mark, write and operation of the run began, shown or not.
     pub beginnings: Vec<u64>,
-    /// How many messages of a kind each link has carried: for each index, and under `None` in all.
+    /// How many messages of a kind each link has carried. The count is kept for each log index, and the total under
+    /// `None`.
     sent: BTreeMap<(Endpoint, Endpoint, MessageKind, Option<Index>), u32>,
     /// The copies in flight of each message. An entry stays, because the fault `echo` delivers old messages again.
     in_flight: BTreeMap<MessageId, InFlight>,
@@ -174,7 +175,7 @@ impl Builder {
             }
             TraceEvent::Paused { endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
             TraceEvent::Resumed { endpoint } => self.end_pause(at, self.lane(*endpoint)),
-            TraceEvent::NodeEvent { node, node_event } => self.add_note(at, *node, node_event),
+            TraceEvent::NodeEvent { node, node_event } => self.on_node_event(at, *node, node_event),
             TraceEvent::ClientEvent { client, node_event } => {
                 let lane = self.nodes + client;
                 if let Some(label) = client_event_label(node_event) {
@@ -223,7 +224,8 @@ impl Builder {
         self.diagram
     }
 
-    /// Whether an event that begins now is shown. The others are never stored, because a run can have millions.
+    /// Records that an event begins at `at`, and returns whether the page shows it. Events that are not shown are never
+    /// stored, because a run can have millions.
     fn admit(&mut self, at: u64) -> bool {
         self.beginnings.push(at);
         let is_full = self.diagram.size() >= self.window.events_max;
@@ -264,17 +266,18 @@ impl Builder {
 
     fn on_message_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
-            TraceEvent::Sent { message_id, from, to, subject, text } => {
+            TraceEvent::Sent { message_id, from, to, fields, text } => {
                 let position = self.diagram.messages.len();
                 let kinds = &mut self.diagram.kinds;
-                let kind = *self.kinds.entry(subject.kind).or_insert_with(|| {
-                    kinds.push(Kind { name: subject.kind.to_string(), family: family(subject.kind) });
+                let kind = *self.kinds.entry(fields.kind).or_insert_with(|| {
+                    kinds.push(Kind { name: fields.kind.to_string(), family: family(fields.kind) });
                     kinds.len() - 1
                 });
-                let mut count =
-                    |index| *self.sent.entry((*from, *to, subject.kind, index)).and_modify(|it| *it += 1).or_insert(1);
+                let mut count = |index| {
+                    *self.sent.entry((*from, *to, fields.kind, index)).and_modify(|count| *count += 1).or_insert(1)
+                };
                 let nth_of_kind = count(None);
-                let nth = subject.index.map_or(nth_of_kind, |index| count(Some(index)));
+                let nth = fields.index.map_or(nth_of_kind, |index| count(Some(index)));
                 if !self.admit(at) {
                     return;
                 }
@@ -283,8 +286,8 @@ impl Builder {
                     from: self.lane(*from),
                     to: self.lane(*to),
                     kind,
-                    view: subject.view.map(|view| self.view_position(view)),
-                    index: subject.index.map(|index| index.0),
+                    view: fields.view.map(|view| self.view_position(view)),
+                    index: fields.index.map(|index| index.0),
                     sent: at,
                     text: truncated(&with_short_indexes(text)),
                     ends: Vec::new(),
@@ -303,23 +306,23 @@ impl Builder {
                 }
             }
             TraceEvent::Delivered { message_id } => self.end_copy(*message_id, at, CopyOutcome::Taken, None),
-            TraceEvent::Lost { message_id, why } => {
-                self.end_copy(*message_id, at, CopyOutcome::Lost, Some(why.to_string()))
+            TraceEvent::Lost { message_id, why: reason } => {
+                self.end_copy(*message_id, at, CopyOutcome::Lost, Some(reason.to_string()))
             }
             other => unreachable!("{other:?} is not a message event"),
         }
     }
 
     /// Records that one copy of a message has arrived or was lost.
-    fn end_copy(&mut self, id: MessageId, at: u64, how: CopyOutcome, why: Option<String>) {
+    fn end_copy(&mut self, id: MessageId, at: u64, outcome: CopyOutcome, reason: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held_since.is_empty() { None } else { Some(message.held_since.remove(0)) };
-        self.diagram.messages[message.position].ends.push(CopyEnd { at, how, held, why });
+        self.diagram.messages[message.position].ends.push(CopyEnd { at, how: outcome, held, why: reason });
         message.copies = message.copies.saturating_sub(1);
     }
 
     fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
-        let (key, how) = match event {
+        let (key, status) = match event {
             TraceEvent::DiskSubmitted { node, incarnation, op, file, work, facts } => {
                 if !self.admit(at) {
                     return;
@@ -343,7 +346,7 @@ impl Builder {
         if let Some(position) = self.writes.remove(&key) {
             let write = &mut self.diagram.writes[position];
             write.to = at;
-            write.how = how;
+            write.how = status;
         }
     }
 
@@ -364,11 +367,11 @@ impl Builder {
                     how: OperationStatus::Open,
                 });
             }
-            TraceEvent::OperationEnded { client, number, outcome, why } => {
+            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
                 let Some(position) = self.operations.remove(&(*client, *number)) else { return };
                 let operation = &mut self.diagram.operations[position];
                 operation.to = at;
-                operation.answer = truncated(&Reply(outcome, why.as_deref()).to_string());
+                operation.answer = truncated(&Reply(outcome, reason.as_deref()).to_string());
                 operation.how = match outcome {
                     CommandReply::Done { .. } => OperationStatus::Done,
                     CommandReply::NotDone => OperationStatus::Refused,
@@ -431,7 +434,7 @@ impl Builder {
     }
 
     /// Adds a mark for a member's trace event and updates the member's state.
-    fn add_note(&mut self, at: u64, node: NodeId, node_event: &NodeEvent) {
+    fn on_node_event(&mut self, at: u64, node: NodeId, node_event: &NodeEvent) {
         self.add_label(at, Some(node.0), node_event_label(node_event));
         let member = &mut self.members[usize::from(node.0)];
         let follows = match node_event {
@@ -439,11 +442,11 @@ impl Builder {
             NodeEvent::Promised { view } | NodeEvent::Candidate { view } => Some(*view),
             _ => None,
         };
-        let new_view = follows.filter(|view| member.follows.is_none_or(|(_, before)| before != *view));
+        let new_view = follows.filter(|view| member.follows.is_none_or(|(_, previous_view)| previous_view != *view));
         if let Some(view) = new_view {
-            let before = member.follows.replace((at, view));
+            let previous = member.follows.replace((at, view));
             let candidacy = member.candidate.take_if(|(_, candidacy)| *candidacy != view);
-            self.end_view_state(at, node, LaneState::Follows, before, "has promised");
+            self.end_view_state(at, node, LaneState::Follows, previous, "has promised");
             self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
         }
         let member = &mut self.members[usize::from(node.0)];
@@ -509,11 +512,11 @@ impl Builder {
                 self.heal(at, *nodes);
                 self.add_mark(at, None, "healed", 1, event.to_string());
             }
-            TraceEvent::Slowed { node, what, by } => {
-                let is_disk = *what == Component::Disk;
+            TraceEvent::Slowed { node, component, delay } => {
+                let is_disk = *component == Component::Disk;
                 self.end_slowdown(at, *node, is_disk);
-                if *by != Length::ZERO {
-                    self.slowdowns.insert((*node, is_disk), (at, *by));
+                if *delay != Length::ZERO {
+                    self.slowdowns.insert((*node, is_disk), (at, *delay));
                 }
             }
             TraceEvent::Fault { node, text } => self.add_mark(at, Some(node.0), text.label, 1, event.to_string()),
@@ -528,7 +531,7 @@ impl Builder {
                 let text = format!("{index} is chosen in {view}");
                 let index = Some(*index);
                 let view = Some(*view);
-                self.add_label(at, None, Label { what: "chosen", rank: 2, text, index, view });
+                self.add_label(at, None, Label { name: "chosen", rank: 2, text, index, view });
             }
             TraceEvent::ClientCrashed { client } => {
                 self.end_pause(at, self.nodes + client);
@@ -548,6 +551,7 @@ impl Builder {
         }
     }
 
+    /// Ends the cuts and slowdowns that healing the members in `healed` removes, and records when they were healed.
     fn heal(&mut self, at: u64, healed: NodeSet) {
         let member_count = self.nodes;
         let is_healed = |lane: u8| lane >= member_count || healed.contains(NodeId(lane));
@@ -561,8 +565,8 @@ impl Builder {
     }
 
     fn end_slowdown(&mut self, at: u64, node: NodeId, is_disk: bool) {
-        if let Some((from, by)) = self.slowdowns.remove(&(node, is_disk)) {
-            let text = format!("{} slower by {}", if is_disk { "disk" } else { "links" }, duration(by.0));
+        if let Some((from, delay)) = self.slowdowns.remove(&(node, is_disk)) {
+            let text = format!("{} slower by {}", if is_disk { "disk" } else { "links" }, duration(delay.0));
             self.add_span(node.0, LaneState::Slow, (from, at), text, None);
         }
     }
@@ -578,23 +582,23 @@ impl Builder {
         }
     }
 
-    fn add_mark(&mut self, at: u64, lane: Option<u8>, what: &'static str, rank: u8, text: String) {
-        self.add_label(at, lane, Label { what, rank, text, index: None, view: None });
+    fn add_mark(&mut self, at: u64, lane: Option<u8>, name: &'static str, rank: u8, text: String) {
+        self.add_label(at, lane, Label { name, rank, text, index: None, view: None });
     }
 
     fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
         if !self.admit(at) {
             return;
         }
-        let Label { what, rank, text, index, view } = label;
+        let Label { name, rank, text, index, view } = label;
         let view = view.map(|view| self.view_position(view));
         let text = truncated(&with_short_indexes(text.trim()));
         let index = index.map(|index| index.0);
-        self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
+        self.diagram.marks.push(Mark { lane, at, what: name, rank, text, index, view });
     }
 
-    fn add_span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
-        self.diagram.spans.push(Span { lane, what, from, to, text, view });
+    fn add_span(&mut self, lane: u8, state: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
+        self.diagram.spans.push(Span { lane, what: state, from, to, text, view });
     }
 }
 

@@ -7,7 +7,7 @@ use iosdb_core::{Index, NodeEvent, View, client::ClientEvent};
 /// client at which the event is drawn).
 pub struct Label {
     /// The event's name, in one or a few words.
-    pub what: &'static str,
+    pub name: &'static str,
     /// The event's importance, from 1 (highest) to 3 (lowest).
     pub rank: u8,
     /// A sentence that describes the event.
@@ -21,7 +21,7 @@ pub struct Label {
 /// The label of a member's trace event. An event gets the lowest importance if another element of the diagram already
 /// shows that event.
 pub fn node_event_label(node_event: &NodeEvent) -> Label {
-    let (what, rank, view, index) = match node_event {
+    let (name, rank, view, index) = match node_event {
         NodeEvent::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),
         NodeEvent::SteppedDown { view, .. } => ("steps down", 1, Some(*view), None),
         NodeEvent::Candidate { view } => ("stands", 1, Some(*view), None),
@@ -55,12 +55,12 @@ pub fn node_event_label(node_event: &NodeEvent) -> Label {
         }
         _ => ("note", 3, None, None),
     };
-    Label { what, rank, text: node_event.to_string(), index, view }
+    Label { name, rank, text: node_event.to_string(), index, view }
 }
 
 /// The label of a client's trace event; `None` if the client's connection events already show the event.
-pub fn client_event_label(node_event: &ClientEvent) -> Option<Label> {
-    let (what, rank, text) = match node_event {
+pub fn client_event_label(event: &ClientEvent) -> Option<Label> {
+    let (name, rank, text) = match event {
         ClientEvent::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
         ClientEvent::TimedOut { .. } => ("no answer", 2, "an attempt has timed out".to_string()),
         ClientEvent::GaveUpSession { session, expired } => {
@@ -72,7 +72,7 @@ pub fn client_event_label(node_event: &ClientEvent) -> Option<Label> {
         }
         _ => return None,
     };
-    Some(Label { what, rank, text, index: None, view: None })
+    Some(Label { name, rank, text, index: None, view: None })
 }
 
 /// The family that a message kind belongs to, which determines the colour of such messages.

@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 /// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_EVENTS_MAX: usize = 20_000;
 
-/// How many log entries, of all members together, are kept from before the part that is shown.
+/// The maximum number of log entries, of all members together, that are kept from the time before the window.
 const EARLIER_ENTRIES_MAX: usize = 500;
 
 /// The part of a run to show: a time window and a limit on the number of events.
@@ -64,8 +64,11 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
     };
     let ((mut builder, mut outcome), mut timeline) = run(window);
     let total = builder.beginnings.len();
-    let excess = builder.beginnings.iter().rev().filter(|at| **at <= window.to).nth(window.events_max).copied();
-    if let Some(at) = excess.filter(|_| outcome.violation.is_some() && window.from == 0) {
+    // A failing run with too many events is run again with a later window, so that the page shows the events that lead
+    // up to the violation.
+    let last_omitted_at =
+        builder.beginnings.iter().rev().filter(|at| **at <= window.to).nth(window.events_max).copied();
+    if let Some(at) = last_omitted_at.filter(|_| outcome.violation.is_some() && window.from == 0) {
         ((builder, outcome), timeline) = run(Window { from: at + 1, ..window });
     }
     let mut diagram = Diagram { timeline, ..builder.finish(scenario, &outcome) };
@@ -80,20 +83,21 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
     (diagram, outcome)
 }
 
-/// Trims the story and the timeline to the time that is shown, and says how many of `total` events are left out.
+/// Trims the explanation and the timeline to the period that is shown, and adds a sentence that says how many of the
+/// `total` events are left out.
 fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
     let (from, to) = diagram.shown;
     diagram.story.retain(|sentence| (from..=to).contains(&sentence.at));
     trim_timeline(&mut diagram.timeline, from, to);
     let omitted = total - diagram.size();
     if omitted > 0 {
-        let why = if from > window.from || diagram.size() == window.events_max {
+        let reason = if from > window.from || diagram.size() == window.events_max {
             format!("a page shows {} events at most", window.events_max)
         } else {
             "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Arrows cover {} to {} of {}; {omitted} of {total} events are left out: {why}. \
+            "Arrows cover {} to {} of {}; {omitted} of {total} events are left out: {reason}. \
              `sim diagram` has --from, --to and --most.",
             clock(from),
             clock(to),
@@ -102,7 +106,7 @@ fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
     }
 }
 
-/// Keeps the changes between two times, and those that make up the state at the first.
+/// Keeps the changes between `from` and `to`, and those earlier changes that determine the state at `from`.
 fn trim_timeline(Timeline { changes, batches, .. }: &mut Timeline, from: u64, to: u64) {
     let mut roles = BTreeSet::new();
     let mut snapshots = BTreeSet::new();
@@ -124,8 +128,8 @@ fn trim_timeline(Timeline { changes, batches, .. }: &mut Timeline, from: u64, to
     *batches = used.collect();
 }
 
-/// Renders the complete page from a [`Diagram`]. Given only its `name` and `scenario`, the page asks the server of
-/// `sim play` for the rest.
+/// Renders the complete page from a [`Diagram`]. If `diagram` has only the fields `name` and `scenario`, the page
+/// requests the rest from the server of `sim play`.
 pub fn html(diagram: &impl Serialize) -> String {
     const PAGE: &str = include_str!("page.html");
     let data = serde_json::to_string(diagram).expect("all keys of a diagram are strings");

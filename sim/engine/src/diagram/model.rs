@@ -12,14 +12,16 @@ use serde::Serialize;
 pub struct Diagram {
     /// The name of the scenario file.
     pub name: String,
-    /// Like `spans` and `cuts`, it covers the whole run, and not only the time that is `shown`.
+    /// A summary of the run. Like `spans` and `cuts`, it covers the whole run, and not only the period in `shown`.
     pub overview: Overview,
     pub opens_on_overview: bool,
+    /// The sentences that explain the period that is shown.
     pub story: Vec<Sentence>,
     /// The text of the scenario.
     pub scenario: String,
     pub lines: Vec<ScenarioLine>,
-    /// A seed draws lines freely, so one without an effect is no mistake.
+    /// Whether the scenario was generated from a seed. Its lines are random, so a line without an effect is not a
+    /// mistake.
     pub is_generated: bool,
     /// The scenario's `run`: the latest time that a line may name.
     pub plan_ends: u64,
@@ -41,7 +43,7 @@ pub struct Diagram {
     pub messages: Vec<Message>,
     /// The periods in which a lane is in some state, such as down or leading.
     pub spans: Vec<Span>,
-    /// Events at a single moment.
+    /// Events that happen at a single point in time.
     pub marks: Vec<Mark>,
     pub writes: Vec<Write>,
     pub operations: Vec<Operation>,
@@ -52,11 +54,11 @@ pub struct Diagram {
 /// A line of the plan, or an override.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ScenarioLine {
-    /// Its number in the text, from 1.
+    /// The line number in the scenario's text, starting at 1.
     pub number: usize,
-    /// When it acted.
+    /// The time at which the line's action was performed.
     pub at: Option<u64>,
-    /// Why it had no effect.
+    /// The reason why the line had no effect; `None` if it had one.
     pub no_effect: Option<&'static str>,
 }
 
@@ -83,7 +85,7 @@ pub struct Lane {
     pub name: String,
     /// Whether the lane belongs to a client, not to a member.
     pub client: bool,
-    /// When the simulator healed the member. A cut may last longer, towards members that stay faulty.
+    /// When the simulator healed the member. Its links to members that stay faulty may remain cut after that time.
     pub healed: Option<u64>,
 }
 
@@ -111,7 +113,8 @@ pub struct Message {
     /// The log index that the message is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// Counts the messages with this link, kind and index, as `set drop` does.
+    /// The position of the message among those with the same link, kind and index, starting at 1. `set drop` selects
+    /// messages by this number.
     pub nth: u32,
     pub sent: u64,
     pub text: String,
@@ -172,7 +175,7 @@ pub enum LaneState {
     Slow,
 }
 
-/// An event at a single moment.
+/// An event that happens at a single point in time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Mark {
     /// The event's lane; `None` for events of the whole cluster, which are drawn in the margin.
@@ -279,7 +282,7 @@ pub struct Counts {
     pub writes: usize,
     /// Disk operations that became durable.
     pub durable: usize,
-    /// Events at a single moment.
+    /// Events that happen at a single point in time.
     pub marks: usize,
     pub operations: usize,
     /// Lines that mark a violation.
@@ -289,7 +292,7 @@ pub struct Counts {
 impl Diagram {
     pub fn counts(&self) -> Counts {
         let ends = || self.messages.iter().flat_map(|message| &message.ends);
-        let spans = |what: LaneState| self.spans.iter().filter(|span| span.what == what).count();
+        let spans = |state: LaneState| self.spans.iter().filter(|span| span.what == state).count();
         Counts {
             lanes: self.lanes.len(),
             arrows: ends().count(),

@@ -53,7 +53,9 @@ fn check_messages(profile: Profile, seeds: u64) {
         let (diagram, drawn_outcome) =
             diagram(&mut World::default(), "", "", &scenario, Window { events_max: usize::MAX, ..Window::default() });
         assert_eq!(outcome, drawn_outcome, "seed {seed}: drawing does not affect the run");
-        let ends = |how| diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.how == how).count();
+        let ends = |copy_outcome| {
+            diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.how == copy_outcome).count()
+        };
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
             assert!(!message.ends.is_empty() && message.ends.iter().all(|end| end.at <= diagram.ended), "{message:?}");
@@ -90,7 +92,7 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
         }
     }
     assert!(diagram.writes.iter().all(|write| write.from <= write.to));
-    assert!(diagram.story.iter().any(|it| it.at == down.from && it.text.contains("n1 loses power")));
+    assert!(diagram.story.iter().any(|sentence| sentence.at == down.from && sentence.text.contains("n1 loses power")));
     assert_eq!((diagram.lines[0].number, diagram.lines[0].at), (10, Some(down.from)));
     assert_eq!((diagram.left_out, counts.violations), (None, 0));
 }
@@ -101,8 +103,8 @@ fn an_entry_is_durable_only_if_the_disk_has_synced_it() {
         let text = format!("cluster members=1\n{setup}\nat 1s c0 put k a\nat 1.1s crash n0 power\nliveness off");
         let Timeline { changes, batches, .. } = diagram_of(&text, Window::default()).timeline;
         let states = changes.into_iter().filter_map(|change| match change.part {
-            Part::Entry(_, it) if batches[&it.batch] == ["put k a"] => {
-                let flags = [(it.durable, " durable"), (it.committed, " committed"), (it.lost, " lost")];
+            Part::Entry(_, entry) if batches[&entry.batch] == ["put k a"] => {
+                let flags = [(entry.durable, " durable"), (entry.committed, " committed"), (entry.lost, " lost")];
                 Some(
                     flags.iter().filter(|(is_set, _)| *is_set).fold("entry".to_string(), |text, (_, flag)| text + flag),
                 )
@@ -159,7 +161,8 @@ fn page_size_is_limited_and_truncation_is_reported() {
     assert_eq!(part.shown, (650_000_000, 750_000_000));
     assert!(part.left_out.expect("the omission is reported").contains("asked for"));
     assert!(part.marks.iter().all(|mark| (650_000_000..=750_000_000).contains(&mark.at)));
-    let roles = part.timeline.changes.iter().filter(|it| it.at < part.shown.0 && matches!(it.part, Part::Role(..)));
+    let roles =
+        part.timeline.changes.iter().filter(|change| change.at < part.shown.0 && matches!(change.part, Part::Role(..)));
     assert_eq!(roles.count(), 3, "each member has one role when the window begins");
     assert_eq!(part.cuts.len(), 1, "a fault that overlaps the window is included");
 }

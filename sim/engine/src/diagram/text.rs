@@ -1,4 +1,4 @@
-//! Links a diagram to the words beside it: the story of the run, and the lines of the scenario.
+//! Collects the text that is shown beside a diagram: the explanation of the run, and the lines of the scenario.
 
 use super::model::ScenarioLine;
 use crate::{
@@ -11,7 +11,7 @@ use iosdb_core::Time;
 
 pub struct Commentary {
     narrator: Narrator,
-    /// For each line of the plan, when it acted.
+    /// For each line of the plan, the time at which its action was performed.
     times: Vec<Option<u64>>,
 }
 
@@ -27,13 +27,13 @@ impl Commentary {
         self.narrator.on_event(now, event);
     }
 
-    /// What became of each line of the plan and each override in `text`.
+    /// For each line of the plan and each override in `text`: when it was performed, or why it had no effect.
     pub fn lines(&self, text: &str, outcome: &Outcome) -> Vec<ScenarioLine> {
         let (_, plan, overrides) = with_line_numbers(text).unwrap_or_default();
         let mut lines = Vec::new();
         for (number, (position, fired)) in plan.into_iter().zip(outcome.fired.iter().enumerate()) {
-            let why = outcome.skipped.get(&position).copied().unwrap_or("the run ends before its turn");
-            lines.push(ScenarioLine { number, at: self.times[position], no_effect: (!fired).then_some(why) });
+            let reason = outcome.skipped.get(&position).copied().unwrap_or("the run ends before its turn");
+            lines.push(ScenarioLine { number, at: self.times[position], no_effect: (!fired).then_some(reason) });
         }
         for (number, is_used) in overrides.into_iter().zip(&outcome.overrides_used) {
             lines.push(ScenarioLine { number, at: None, no_effect: (!is_used).then_some("nothing matches it") });

@@ -1,4 +1,4 @@
-//! Records the course of a run for its [overview](super::overview): faults, leaders, and the ends of operations.
+//! Records the history of a run for its [overview](super::overview): faults, leaders, and the results of operations.
 
 use super::{count_with_noun, narrator::step_down_reason};
 use crate::{
@@ -14,15 +14,15 @@ use std::{
     ops::Range,
 };
 
-/// A fault, an act of an operator, or a member that gives up.
+/// A fault, an action of an operator, or an event such as a member that steps down or stops itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Incident {
     pub at: u64,
     pub member: Option<u8>,
-    /// A word or two, by which incidents are counted.
+    /// A short category, such as "crash". The overview counts incidents by their category.
     pub kind: String,
     pub text: String,
-    /// If there is no room for all, those with the highest weight are listed.
+    /// The importance. If there are too many incidents to list, only those with the highest weight are listed.
     pub weight: u8,
 }
 
@@ -36,34 +36,35 @@ pub(super) enum Ending {
 pub(super) struct OperationEnd {
     pub at: u64,
     pub ending: Ending,
-    /// Zero unless the operation needs a quorum.
+    /// How long the operation was pending, in nanoseconds. It is zero for an operation that needs no quorum.
     pub waited: u64,
     pub error: Option<String>,
 }
 
-/// All lists are in the order of time, which is in nanoseconds.
+/// The history of a run. All lists are in chronological order, and all times are in nanoseconds.
 #[derive(Default)]
 pub(crate) struct Course {
     pub(super) incidents: Vec<Incident>,
-    /// Each change of the leader. A deposed leader does not count, even if it does not know yet.
+    /// Each change of the leader. A deposed leader does not count, even if it has not yet learned that it is deposed.
     pub(super) leaders: Vec<(u64, Option<View>)>,
     pub(super) ends: Vec<OperationEnd>,
-    /// When operations that need a quorum were pending, and none was answered for an election timeout or more.
+    /// The periods of at least an election timeout in which operations that need a quorum were pending, and none of
+    /// them got a reply.
     pub(super) stalls: Vec<Range<u64>>,
-    /// When a message was dropped or damaged, apart from partitions.
+    /// The times at which messages were dropped or corrupted. Messages that a partition has blocked do not count.
     pub(super) losses: Vec<u64>,
     pub(super) election_timeout: u64,
     /// A sentence about the first configuration.
     pub(super) rules: String,
-    /// By client and number: when a pending operation began, if it needs a quorum.
+    /// The pending operations, by client and number. The value is the start time, or `None` if no quorum is needed.
     pending: BTreeMap<(u8, u32), Option<u64>>,
     waiting_since: Option<u64>,
     epoch: Epoch,
-    /// The clients that take no answers. The cluster is not to blame for their waits.
+    /// The paused clients. They process no replies, so their waiting does not count as a stall of the cluster.
     paused: BTreeSet<u8>,
     /// The position in `incidents` of the crash of each member that is down.
     crashes: BTreeMap<NodeId, usize>,
-    /// The action of the last incident, if the event before this one began it.
+    /// The action that caused the latest incident, if that incident was added by the immediately preceding trace event.
     fresh_action: Option<Action>,
 }
 
@@ -108,11 +109,11 @@ impl Course {
                 self.pending.insert((*client, *number), needs_quorum.then_some(at));
                 self.update_wait(at, false);
             }
-            TraceEvent::OperationEnded { client, number, outcome, why } => {
+            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
                 let (ending, error) = match outcome {
                     Outcome::Done { .. } => (Ending::Replied, None),
-                    Outcome::NotDone => (Ending::NotDone, why.clone()),
-                    Outcome::Unknown => (Ending::Unknown, why.clone()),
+                    Outcome::NotDone => (Ending::NotDone, reason.clone()),
+                    Outcome::Unknown => (Ending::Unknown, reason.clone()),
                 };
                 self.end_operation(at, (*client, *number), ending, error);
             }
@@ -125,7 +126,7 @@ impl Course {
                 self.update_wait(at, false);
             }
             TraceEvent::Resumed { endpoint: Endpoint::Client(client) } => {
-                // The client's own pause is no wait for the cluster.
+                // The time for which the client was paused does not count as waiting for the cluster.
                 for (_, began) in self.pending.range_mut((*client, 0)..=(*client, u32::MAX)) {
                     *began = began.map(|_| at);
                 }
@@ -136,7 +137,7 @@ impl Course {
         }
     }
 
-    /// The pending operations of these clients will never end.
+    /// Ends the pending operations of the clients for which `is_gone` holds, with an unknown outcome.
     pub(super) fn abandon_operations(&mut self, at: u64, is_gone: impl Fn(u8) -> bool) {
         let keys: Vec<_> = self.pending.keys().copied().filter(|(client, _)| is_gone(*client)).collect();
         keys.into_iter().for_each(|key| self.end_operation(at, key, Ending::Unknown, None));
@@ -148,13 +149,14 @@ impl Course {
         self.update_wait(at, began.is_some() && ending == Ending::Replied);
     }
 
+    /// Updates `waiting_since`, and records a stall if a wait of at least an election timeout has just ended.
     fn update_wait(&mut self, at: u64, is_response: bool) {
         let is_waiting =
             self.pending.iter().any(|((client, _), began)| began.is_some() && !self.paused.contains(client));
         if let Some(since) = self.waiting_since.take_if(|_| is_response || !is_waiting)
             && at - since >= self.election_timeout
         {
-            // The answer before a stall is not a part of it.
+            // The stall begins a nanosecond later, so that it does not include the reply that preceded it.
             self.stalls.push(since + 1..at);
         }
         self.waiting_since = self.waiting_since.or(is_waiting.then_some(at));
@@ -174,7 +176,7 @@ impl Course {
 
     fn add(&mut self, at: u64, node: Option<NodeId>, kind: &str, text: &str, weight: u8) {
         let weight = weight + u8::from(node.is_some_and(|node| self.leads(node)));
-        // The further sentences of an error are advice for operators.
+        // Only the first sentence of an error is kept. The others are hints for operators.
         let text = with_short_durations(&with_short_indexes(text.split(". ").next().unwrap_or(text)));
         self.incidents.push(Incident { at, member: node.map(|node| node.0), kind: kind.into(), text, weight });
     }
@@ -183,13 +185,15 @@ impl Course {
         match (event, self.fresh_action.take()) {
             (TraceEvent::PlanAction { action, target, .. }, _) => self.record_action(at, action, *target),
             (TraceEvent::NoEffect { .. }, Some(_)) => drop(self.incidents.pop()),
-            // The sentence of a fault is plainer than its line.
+            // The sentence that describes a fault is easier to read than the scenario line that caused it.
             (TraceEvent::Fault { node, text }, Some(action)) if action.target().is_some() => {
-                let Some(line) = self.incidents.last_mut().filter(|it| (it.at, it.member) == (at, Some(node.0))) else {
+                let Some(line) =
+                    self.incidents.last_mut().filter(|incident| (incident.at, incident.member) == (at, Some(node.0)))
+                else {
                     return;
                 };
-                line.text = with_short_durations(&with_short_indexes(text.story.trim_end_matches('.')));
-                let time = action.fault_duration().and_then(|it| it.time);
+                line.text = with_short_durations(&with_short_indexes(text.explanation.trim_end_matches('.')));
+                let time = action.fault_duration().and_then(|fault_duration| fault_duration.time);
                 line.text.extend(time.map(|time| format!(" (for {})", duration(time.0))));
             }
             (TraceEvent::Crashed { node, lost_power }, _) => {
@@ -209,10 +213,10 @@ impl Course {
                 let crash = &mut self.incidents[crash];
                 crash.text += &format!("; back after {}", duration(at - crash.at));
             }
-            (TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { why, .. } }, _)
-                if self.leads(*node) && *why != StepDown::Stopping =>
+            (TraceEvent::NodeEvent { node, node_event: NodeEvent::SteppedDown { why: reason, .. } }, _)
+                if self.leads(*node) && *reason != StepDown::Stopping =>
             {
-                self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*why)), 1);
+                self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*reason)), 1);
             }
             (TraceEvent::NodeEvent { node_event: NodeEvent::Entered { epoch, .. }, .. }, _) if *epoch > self.epoch => {
                 self.epoch = *epoch;
@@ -225,8 +229,8 @@ impl Course {
             (TraceEvent::NodeEvent { node, node_event: NodeEvent::Quarantined(reason) }, _) => {
                 self.add(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
             }
-            (TraceEvent::StartRejected { node, why }, _) => {
-                self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {why}"), 1);
+            (TraceEvent::StartRejected { node, why: reason }, _) => {
+                self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {reason}"), 1);
             }
             (TraceEvent::Healed { nodes }, _) => {
                 self.incidents.pop_if(|last| last.at == at && last.kind == "heal");
@@ -245,7 +249,7 @@ impl Course {
     fn record_action(&mut self, at: u64, action: &Action, target: Option<NodeId>) {
         let weight = match action {
             _ if action.client().is_some() => return,
-            // A crash has its own event, and the others do nothing at this moment.
+            // A crash is recorded from its own trace event, and the other actions have no immediate effect.
             Action::Crash(_) | Action::CrashAll(_) | Action::FailDisk(_) => return,
             Action::Wait(_) | Action::ExpectLeader(_) | Action::Echo(_) | Action::Inspect(_) | Action::Rerank(_) => {
                 return;
@@ -257,11 +261,11 @@ impl Course {
             _ => 0,
         };
         let mut text = action.to_string().replace(" for=", " for ");
-        if let Some((word, node)) = action.target().zip(target) {
-            text = text.replacen(&format!(" {word}"), &format!(" {}", self.name(node)), 1);
+        if let Some((selector, node)) = action.target().zip(target) {
+            text = text.replacen(&format!(" {selector}"), &format!(" {}", self.name(node)), 1);
         }
         let (kind, text) = match action {
-            Action::Members(it) => ("membership", format!("an operator asks for the members {}", it.nodes)),
+            Action::Members(change) => ("membership", format!("an operator asks for the members {}", change.nodes)),
             Action::Change(_) | Action::Reconfigure(_) => {
                 ("settings", format!("an operator asks for other settings ({text})"))
             }
@@ -279,8 +283,8 @@ impl Course {
             _ => (text.split(' ').next().unwrap_or_default(), text.clone()),
         };
         // A fault that is much shorter than an election timeout rarely explains an outage.
-        let is_brief = (1..self.election_timeout / 4).contains(&action.length().0);
-        self.add(at, target, kind, &text, if is_brief { weight / 2 } else { weight });
+        let is_short = (1..self.election_timeout / 4).contains(&action.length().0);
+        self.add(at, target, kind, &text, if is_short { weight / 2 } else { weight });
         self.fresh_action = Some(action.clone());
     }
 }

@@ -3,7 +3,7 @@
 //! To find out whether a line of the scenario mattered, the scenario is run without that line. The line mattered if the
 //! run then no longer fails in the same way. The account of what happened leaves out routine events, such as
 //! heartbeats, syncs and single acceptances. The time between two notable events is only summarized; see [`narrator`].
-//! A long run that passes gets only an [`overview`], unless a period of it is asked for.
+//! A long run that passes gets only an [`overview`], unless the user requests a specific period.
 
 mod course;
 mod narrator;
@@ -25,11 +25,11 @@ use std::ops::Range;
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
 /// first.
 const TRIED_LINES_MAX: usize = 64;
-/// The same for the events of all those runs together.
+/// A scenario is tested line by line only if all those runs together have at most this many events.
 const TRIED_EVENTS_MAX: u64 = 10_000_000;
-/// A story of this many sentences can be read without an overview.
+/// An explanation with at most this many sentences can be read without an overview.
 const SHORT_SENTENCES_MAX: usize = 60;
-/// How many sentences before a violation are told, unless a period is asked for.
+/// How many sentences before a violation are shown, unless the user requests a specific period.
 const FAILURE_SENTENCES_MAX: usize = 300;
 
 const LEGEND: &str = "
@@ -44,12 +44,11 @@ pub struct Explanation {
     /// Several paragraphs of plain text.
     pub text: String,
     pub outcome: Outcome,
-    /// If the text leaves out details: a period that is worth asking for, in nanoseconds.
-    pub untold: Option<Range<u64>>,
+    /// If the text leaves out details: a period whose details are worth requesting, in nanoseconds.
+    pub suggested_period: Option<Range<u64>>,
 }
 
-/// Runs a scenario and explains the run, or a `period` of it in nanoseconds. `name` is what the text calls the
-/// scenario.
+/// Runs a scenario and explains the run, or a `period` of it in nanoseconds. The text refers to the scenario as `name`.
 pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Explanation {
     let is_whole = period.is_none();
     let part = period.unwrap_or(0..u64::MAX);
@@ -60,7 +59,7 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
     });
     let overview = course.overview(part, outcome.end_time.0);
     let violation = outcome.violation.as_ref().filter(|_| is_whole);
-    let last_steps = violation.map(|it| narrator.last_steps(&it.text)).unwrap_or_default();
+    let last_steps = violation.map(|violation| narrator.last_steps(&violation.text)).unwrap_or_default();
     let sentences = narrator.end();
     let is_short = is_short(scenario, &sentences);
     let mut text = header(name, scenario);
@@ -81,7 +80,7 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
         text.extend((skipped > 0).then(|| format!("  The first {skipped} lines are left out.\n")));
         text += &lines(&sentences[skipped..]);
     }
-    let untold = overview.notable_period().filter(|_| skipped > 0);
+    let suggested_period = overview.notable_period().filter(|_| skipped > 0);
     if !last_steps.is_empty() {
         text += &format!("\nThe last steps\n{}", lines(&last_steps));
     }
@@ -89,10 +88,11 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
     if let Some(line) = first_ineffective_line(scenario, &outcome) {
         text += &format!("\nBut a line {line}\n");
     }
-    Explanation { text, outcome, untold }
+    Explanation { text, outcome, suggested_period }
 }
 
-/// Whether a person wants to read all of a story: it is of a written file, and is short or has only written requests.
+/// Whether the explanation should be shown in full. That requires a scenario that was not generated from a seed, and
+/// either few sentences, or a handwritten scenario without a random workload.
 pub(crate) fn is_short(scenario: &Scenario, sentences: &[Sentence]) -> bool {
     !scenario.is_generated
         && (sentences.len() <= SHORT_SENTENCES_MAX || scenario.is_handwritten() && scenario.workload.ops == 0)
@@ -114,8 +114,8 @@ fn header(name: &str, scenario: &Scenario) -> String {
 fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
-    let draft = Candidate::of(scenario);
-    let lines = draft.removable_lines();
+    let candidate = Candidate::of(scenario);
+    let lines = candidate.removable_lines();
     if lines.len() > TRIED_LINES_MAX || lines.len() as u64 * outcome.events > TRIED_EVENTS_MAX {
         return text
             + &format!(
@@ -125,7 +125,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     }
     let expected = (violation.oracle, violation.property());
     let mut still_fails_without = |line: usize| {
-        let Some(reduced) = draft.without_lines(&[line]).read() else { return false };
+        let Some(reduced) = candidate.without_lines(&[line]).read() else { return false };
         let violation = run_catching_panics(&mut |scenario| world.run(scenario), &reduced).violation;
         violation.is_some_and(|violation| (violation.oracle, violation.property()) == expected)
     };
@@ -136,22 +136,25 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
         text += "  Without any one of these lines, nothing fails, or something else does:\n";
     }
     for line in needed {
-        text += &format!("    {}\n", draft.line(line));
+        text += &format!("    {}\n", candidate.line(line));
     }
     text
 }
 
 fn verdict(outcome: &Outcome) -> String {
     let (time, text) = match &outcome.violation {
-        Some(it) => (it.time, format!("VIOLATION of {}: {}", it.oracle, with_short_indexes(&it.text))),
+        Some(violation) => {
+            (violation.time, format!("VIOLATION of {}: {}", violation.oracle, with_short_indexes(&violation.text)))
+        }
         None => (outcome.end_time, "The run ends. No property was violated.".into()),
     };
     lines(&[Sentence { at: time.0, text, is_summary: false }])
 }
 
 fn lines(sentences: &[Sentence]) -> String {
-    let line =
-        |it: &Sentence| format!("{:>12}  {}\n", if it.is_summary { String::new() } else { clock(it.at) }, it.text);
+    let line = |sentence: &Sentence| {
+        format!("{:>12}  {}\n", if sentence.is_summary { String::new() } else { clock(sentence.at) }, sentence.text)
+    };
     sentences.iter().map(line).collect()
 }
 

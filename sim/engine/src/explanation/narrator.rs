@@ -1,4 +1,4 @@
-//! Chooses the events that deserve a sentence, and summarizes the events in between.
+//! Turns the notable events of a run into sentences, and summarizes the routine events between them.
 
 use super::count_with_noun;
 use crate::{
@@ -31,12 +31,13 @@ const EVENT_WIDTH: usize = 160;
 /// only if at least this many events remain.
 const INDEX_EVENTS_MIN: usize = 4;
 
+/// One line of an explanation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Sentence {
-    /// In nanoseconds of the run.
+    /// The simulated time, in nanoseconds since the start of the run.
     pub at: u64,
     pub text: String,
-    /// A summary covers the time from `at` to the next sentence.
+    /// Whether the line summarizes the routine events from `at` until the next sentence.
     pub is_summary: bool,
 }
 
@@ -44,18 +45,18 @@ pub struct Sentence {
 #[derive(Debug)]
 pub(crate) struct Narrator {
     sentences: Vec<Sentence>,
-    /// The time that is told, in nanoseconds.
+    /// The period to describe, in nanoseconds.
     period: Range<u64>,
     has_period_begun: bool,
     plan: Vec<Line>,
     is_unsafe: bool,
     highest_chosen: Index,
-    /// If so, the story leaves out what helps to find a bug in the code but not in a set-up: the raw events before a
-    /// violation, and the requests of which a recipe consists.
+    /// Whether a person wrote the scenario. If so, the explanation leaves out details that only help to debug the code:
+    /// the raw events before a violation, and the individual requests that make up a recipe such as a lock.
     is_handwritten: bool,
     /// The client whose next request comes from a line of the plan.
     instructed_client: Option<u8>,
-    /// The pending operations whose beginning has a sentence, by client and number.
+    /// The pending operations whose start was described in a sentence, by client and number.
     described_operations: BTreeSet<(u8, u32)>,
     /// Whether the plan is over, so that every further fault comes from the simulator.
     is_plan_over: bool,
@@ -66,7 +67,7 @@ pub(crate) struct Narrator {
     /// Whether every operation and every chosen batch is described, because the run has few operations.
     is_detailed: bool,
     summary: Summary,
-    /// The requests of the other pending operations, by client and number.
+    /// The requests of the pending operations that are not in `described_operations`, by client and number.
     pending_calls: BTreeMap<(u8, u32), String>,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
@@ -81,9 +82,10 @@ pub(crate) struct Narrator {
 /// Counts of the events since the last sentence, for the next summary.
 #[derive(Debug, Default)]
 struct Summary {
-    /// The end time, description and outcome of the latest operations. They are not in the counts.
+    /// The end time, description and outcome of the latest operations. These are listed individually, and are not
+    /// included in the counts below.
     calls: VecDeque<(Time, String, Outcome)>,
-    answered: u64,
+    replied: u64,
     not_done: u64,
     unknown: u64,
     retries: u64,
@@ -163,14 +165,14 @@ impl Narrator {
         let recent: Vec<_> = self.recent_events.iter().map(|(time, event)| (*time, event.to_string())).collect();
         let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
-            names.filter(|word| is_member_name(word)).map(str::to_string).collect()
+            names.filter(|token| is_member_name(token)).map(str::to_string).collect()
         };
         let involved_members = members_in(violation);
         let is_relevant = |(_, text): &&(Time, String)| {
             involved_members.is_empty() || members_in(text).iter().any(|name| involved_members.contains(name))
         };
         let index = index_in(violation).map(with_short_indexes);
-        let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index.as_deref());
+        let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|token| Some(token) == index.as_deref());
         let mut last_events: Vec<&(Time, String)> =
             recent.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
         if last_events.len() < INDEX_EVENTS_MIN {
@@ -209,8 +211,8 @@ impl Narrator {
             let view = self.last_chosen_view.map(|view| format!(" in view {view}")).unwrap_or_default();
             let acceptors = self.last_chosen_view.and_then(|view| self.acceptors.remove(&(view, *chosen.last()?)));
             let names: Vec<String> = acceptors.iter().flatten().map(NodeId::to_string).collect();
-            let by = if names.is_empty() { "a quorum".into() } else { join_names(&names) };
-            let sentence = format!("({}{view}, accepted by {by})", format_chosen(&chosen));
+            let acceptor_names = if names.is_empty() { "a quorum".into() } else { join_names(&names) };
+            let sentence = format!("({}{view}, accepted by {acceptor_names})", format_chosen(&chosen));
             self.write_counts(&sentence);
         }
         let latest_calls = std::mem::take(&mut self.summary.calls);
@@ -224,7 +226,7 @@ impl Narrator {
     fn sentence(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
             TraceEvent::NodeEvent { node, node_event } => {
-                self.describe_note(*node, node_event).map(|text| with_short_indexes(&text))
+                self.describe_node_event(*node, node_event).map(|text| with_short_indexes(&text))
             }
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
@@ -232,8 +234,8 @@ impl Narrator {
                 self.last_chosen_view = Some(*view);
                 None
             }
-            TraceEvent::Lost { why, .. } => {
-                match why {
+            TraceEvent::Lost { why: reason, .. } => {
+                match reason {
                     Loss::Dropped => self.summary.dropped += 1,
                     Loss::CutOff => self.summary.cut_off += 1,
                     Loss::Corrupted => self.summary.corrupted += 1,
@@ -283,7 +285,7 @@ impl Narrator {
         }
     }
 
-    fn describe_note(&mut self, node: NodeId, node_event: &NodeEvent) -> Option<String> {
+    fn describe_node_event(&mut self, node: NodeId, node_event: &NodeEvent) -> Option<String> {
         Some(match node_event {
             NodeEvent::Candidate { view } => format!("{node} campaigns for view {view}."),
             NodeEvent::Leading { view, recovered } if self.is_unsafe && *recovered < self.highest_chosen => format!(
@@ -293,7 +295,9 @@ impl Narrator {
             NodeEvent::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
-            NodeEvent::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", step_down_reason(*why)),
+            NodeEvent::SteppedDown { view, why: reason } => {
+                format!("{node} gives up view {view}: {}.", step_down_reason(*reason))
+            }
             NodeEvent::Entered { epoch, first } => {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
@@ -337,20 +341,21 @@ impl Narrator {
                     self.pending_calls.insert((*client, *number), shortened(request));
                 }
                 if is_planned {
-                    // The last sentence is the line itself.
+                    // The previous sentence quotes the line of the plan, so only the operation's number is appended to
+                    // it.
                     self.sentences.last_mut()?.text += &format!("   (c{client}.{number})");
                 } else if self.is_detailed {
                     return Some(format!("+ c{client} asks: {} (c{client}.{number}).", shortened(request)));
                 }
             }
-            TraceEvent::OperationEnded { client, number, outcome, why } => {
+            TraceEvent::OperationEnded { client, number, outcome, why: reason } => {
                 if self.described_operations.remove(&(*client, *number)) {
                     let responder = self.responders.get(client).filter(|_| matches!(outcome, Outcome::Done { .. }));
                     let from = responder.map(|node| format!(", from {node}")).unwrap_or_default();
-                    return Some(format!("c{client}.{number} ends: {}{from}.", Reply(outcome, why.as_deref())));
+                    return Some(format!("c{client}.{number} ends: {}{from}.", Reply(outcome, reason.as_deref())));
                 }
                 let request = self.pending_calls.remove(&(*client, *number))?;
-                let result = shortened(&Reply(outcome, why.as_deref()).to_string());
+                let result = shortened(&Reply(outcome, reason.as_deref()).to_string());
                 self.summary.add_call(time, format!("c{client} {request} -> {result}"), outcome);
             }
             TraceEvent::ClientCrashed { client } => {
@@ -372,7 +377,7 @@ fn shortened(text: &str) -> String {
     describe::shortened(text, EVENT_WIDTH)
 }
 
-/// Describes a fault, its consequence or its end. `None` if the event deserves no sentence.
+/// Describes a fault, its consequence or its end. Returns `None` if the event is not worth a sentence.
 fn describe_fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
         TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),
@@ -409,23 +414,25 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::ClogEnded { .. } => "A clog is over: the held messages arrive at once and in order.".to_string(),
         TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
-        TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.story)),
-        TraceEvent::StartRejected { node, why } => format!("{node} refuses to start: {why}."),
-        TraceEvent::Slowed { node, what, by: Nanos::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
-        TraceEvent::Slowed { node, what, by } => {
-            format!("A fault slows {node}'s {} by {}.", what.word(), describe::duration(by.0))
+        TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.explanation)),
+        TraceEvent::StartRejected { node, why: reason } => format!("{node} refuses to start: {reason}."),
+        TraceEvent::Slowed { node, component, delay: Nanos::ZERO } => {
+            format!("The slowdown of {node}'s {} ends.", component.word())
+        }
+        TraceEvent::Slowed { node, component, delay } => {
+            format!("A fault slows {node}'s {} by {}.", component.word(), describe::duration(delay.0))
         }
         TraceEvent::Healed { nodes } => {
             format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
         }
-        TraceEvent::NoEffect { why, .. } => format!("That line has NO EFFECT: {why}."),
+        TraceEvent::NoEffect { why: reason, .. } => format!("That line has NO EFFECT: {reason}."),
         TraceEvent::Remark(text) => text.clone(),
         _ => return None,
     })
 }
 
-pub(super) fn step_down_reason(why: StepDown) -> &'static str {
-    match why {
+pub(super) fn step_down_reason(reason: StepDown) -> &'static str {
+    match reason {
         StepDown::HigherView => "it heard from the leader of a higher view",
         StepDown::NoQuorum => "no phase 2 quorum has answered for an election timeout",
         StepDown::DiskStalled => "its disk has not responded for an election timeout",
@@ -470,11 +477,13 @@ fn format_links(links: &[(Endpoint, Endpoint)]) -> String {
 /// Formats the delays caused by message priorities, grouping links with the same delay.
 fn priority_delays(delays: &[((Endpoint, Endpoint), Nanos)]) -> Option<String> {
     let mut by_delay: BTreeMap<Nanos, Vec<(Endpoint, Endpoint)>> = BTreeMap::new();
-    for (link, by) in delays {
-        by_delay.entry(*by).or_default().push(*link);
+    for (link, delay) in delays {
+        by_delay.entry(*delay).or_default().push(*link);
     }
-    let parts: Vec<String> =
-        by_delay.iter().map(|(by, links)| format!("{} by {}", format_links(links), describe::duration(by.0))).collect();
+    let parts: Vec<String> = by_delay
+        .iter()
+        .map(|(delay, links)| format!("{} by {}", format_links(links), describe::duration(delay.0)))
+        .collect();
     match parts.is_empty() {
         true => Some("All messages have the same priority from now on.".to_string()),
         false => Some(format!("From now on messages are delayed: {}.", parts.join("; "))),
@@ -492,8 +501,8 @@ fn format_chosen(chosen: &[Index]) -> String {
 fn join_names(names: &[String]) -> String {
     match names {
         [] => String::new(),
-        [one] => one.clone(),
-        [most @ .., last] => format!("{} and {last}", most.join(", ")),
+        [only] => only.clone(),
+        [others @ .., last] => format!("{} and {last}", others.join(", ")),
     }
 }
 
@@ -504,7 +513,7 @@ impl Summary {
             && let Some((_, _, oldest)) = self.calls.pop_front()
         {
             match oldest {
-                Outcome::Done { .. } => self.answered += 1,
+                Outcome::Done { .. } => self.replied += 1,
                 Outcome::NotDone => self.not_done += 1,
                 Outcome::Unknown => self.unknown += 1,
             }
@@ -516,7 +525,7 @@ impl Summary {
         let mut parts = Vec::new();
         let plural = |number: u64| if number == 1 { "" } else { "s" };
         for (number, outcome) in
-            [(self.answered, "answered"), (self.not_done, "not done"), (self.unknown, "of unknown outcome")]
+            [(self.replied, "answered"), (self.not_done, "not done"), (self.unknown, "of unknown outcome")]
         {
             if number > 0 {
                 parts.push(format!("{number} operation{} {outcome}", plural(number)));
@@ -525,7 +534,7 @@ impl Summary {
         if !self.chosen.is_empty() {
             parts.push(format_chosen(&self.chosen));
         }
-        for (number, one, many) in [
+        for (number, singular, plural_form) in [
             (self.retries, "retry", "retries"),
             (self.snapshots, "snapshot taken", "snapshots taken"),
             (self.pre_votes, "pre-vote", "pre-votes"),
@@ -537,7 +546,7 @@ impl Summary {
             (self.echoed, "old message delivered again", "old messages delivered again"),
         ] {
             if number > 0 {
-                parts.push(format!("{number} {}", if number == 1 { one } else { many }));
+                parts.push(format!("{number} {}", if number == 1 { singular } else { plural_form }));
             }
         }
         (!parts.is_empty()).then(|| format!("({})", parts.join(", ")))

@@ -1,7 +1,8 @@
 //! The overview of a run: a few periods, each with its leaders, its faults, and what clients saw. `sim explain` prints
 //! it, and the page of a diagram draws it.
 //!
-//! The longest outages divide the run into periods, so the overview of an hour is as short as that of a second.
+//! The run is divided into periods at its longest outages only, so the size of the overview does not depend on the
+//! length of the run.
 
 use super::{
     count_with_noun,
@@ -13,25 +14,25 @@ use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
 /// How many outages get a period of their own.
 const OUTAGES_MAX: usize = 4;
-/// The number of lines for periods and incidents together. It leaves at least two for each period.
+/// The maximum number of lines for periods and incidents together. It allows at least two lines for each period.
 const ROWS_MAX: usize = 25;
-/// The number of steps of time in which the ends of operations are counted.
+/// The number of equal time intervals in which completed operations are counted.
 const STEPS: u64 = 20_000;
 const LEADERS_MAX: usize = 4;
 const ERRORS_MAX: usize = 2;
 const TEXT_CHARS_MAX: usize = 100;
 const REPEATED: &str = " (and more of this kind)";
 
-/// Times are in nanoseconds of the run.
+/// The summary of a run. Times are in nanoseconds since the start of the run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Overview {
     /// A few sentences about all periods together.
     pub totals: Vec<String>,
     pub periods: Vec<Period>,
-    /// When no member led, or clients waited for an election timeout and none got an answer.
+    /// The periods in which no member led, or clients waited for an election timeout and none got a reply.
     pub outages: Vec<Range<u64>>,
     pub incidents: Vec<Incident>,
-    /// For each step of time in which operations ended, their numbers as in [`Period::ends`].
+    /// For each time interval in which operations completed: its start, and the counts as in [`Period::ends`].
     pub ends: Vec<(u64, [u64; 3])>,
 }
 
@@ -41,19 +42,19 @@ pub struct Period {
     pub is_outage: bool,
     pub cluster: String,
     pub clients: String,
-    /// How many operations were answered, were not done, and ended with an unknown outcome.
+    /// How many operations got a reply, were not done, and ended with an unknown outcome.
     pub ends: [u64; 3],
     pub listed: Vec<Incident>,
-    /// The numbers of the other incidents by kind. Empty if all are listed.
+    /// A text that counts the incidents that are not in `listed`, by kind. Empty if all are listed.
     pub unlisted: String,
 }
 
 impl Course {
-    /// The overview of a part of a run that has ended at `end`.
+    /// The overview of the time range `part` of a run that has ended at `end`.
     pub(crate) fn overview(mut self, part: Range<u64>, end: u64) -> Overview {
         self.abandon_operations(end, |_| true);
         let part = part.start.min(end)..part.end.min(end + 1);
-        self.incidents.retain(|it| part.contains(&it.at));
+        self.incidents.retain(|incident| part.contains(&incident.at));
         self.incidents.dedup_by(|next, last| {
             let is_repeated =
                 last.member.is_some() && (next.at, next.member, &next.kind) == (last.at, last.member, &last.kind);
@@ -67,34 +68,37 @@ impl Course {
         let mut longest = outages.clone();
         longest.sort_by_key(|outage| Reverse(length(outage)));
         for outage in longest.iter().take(OUTAGES_MAX) {
-            // An idle cluster takes an election timeout or two to notice a fault.
+            // Incidents shortly before a long outage get more weight, because they are its likely causes. An idle
+            // cluster takes an election timeout or two to notice a fault.
             let onset = outage.start.saturating_sub(2 * self.election_timeout)..=outage.start;
             self.incidents
                 .iter_mut()
-                .filter(|it| it.weight > 1 && onset.contains(&it.at))
-                .for_each(|it| it.weight += 2);
+                .filter(|incident| incident.weight > 1 && onset.contains(&incident.at))
+                .for_each(|incident| incident.weight += 2);
         }
-        let start = outages.first().filter(|it| it.start == 0);
+        let start = outages.first().filter(|outage| outage.start == 0);
         let bounds = longest
             .iter()
-            .filter(|it| it.start > 0)
+            .filter(|outage| outage.start > 0)
             .take(OUTAGES_MAX)
             .chain(start)
             .chain([&part])
-            .flat_map(|it| [it.start, it.end]);
+            .flat_map(|time| [time.start, time.end]);
         let mut bounds: Vec<u64> = bounds.collect();
         bounds.sort_unstable();
         bounds.dedup();
-        let mut periods: Vec<Period> = bounds.windows(2).map(|it| self.period(it[0]..it[1], &outages)).collect();
+        let mut periods: Vec<Period> = bounds.windows(2).map(|pair| self.period(pair[0]..pair[1], &outages)).collect();
         fit_incidents(&mut periods);
         let step = length(&part) / STEPS + 1;
         let mut ends = BTreeMap::<u64, [u64; 3]>::new();
-        self.ends_in(&part).for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
+        self.ends_in(&part)
+            .for_each(|operation| ends.entry(operation.at / step * step).or_default()[operation.ending as usize] += 1);
         let totals = self.totals(&part, &longest);
         Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
     }
 
-    /// Random losses have no line in the scenario, but may be the only cause of an outage.
+    /// Adds an incident for the messages that were lost in each outage. Random losses have no line in the scenario, but
+    /// may be the only cause of an outage.
     fn add_losses(&mut self, outages: &[Range<u64>]) {
         for outage in outages {
             let losses: Vec<u64> = self.losses.iter().copied().filter(|at| outage.contains(at)).collect();
@@ -105,38 +109,40 @@ impl Course {
             );
             self.incidents.push(Incident { at, member: None, kind: "message loss".into(), text, weight: 1 });
         }
-        self.incidents.sort_by_key(|it| it.at);
+        self.incidents.sort_by_key(|incident| incident.at);
     }
 
     fn ends_in(&self, time: &Range<u64>) -> impl Iterator<Item = &OperationEnd> {
-        self.ends.iter().filter(|it| time.contains(&it.at))
+        self.ends.iter().filter(|end| time.contains(&end.at))
     }
 
-    /// The times without a leader, clipped to `part`.
-    fn vacancies(&self, part: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    /// The periods without a leader, clipped to `part`.
+    fn leaderless_periods(&self, part: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let ends = self.leaders.iter().skip(1).map(|(at, _)| *at).chain([u64::MAX]);
         let vacant = self.leaders.iter().zip(ends).filter(|((_, leader), _)| leader.is_none());
         vacant.filter_map(move |((start, _), end)| clipped(&(*start..end), part))
     }
 
     fn outages(&self, part: &Range<u64>) -> Vec<Range<u64>> {
-        // The time before the first leader is the start, whatever follows.
+        // The time before the first leader always counts as startup, and is not merged with a later outage.
         let first_leader = self.leaders.get(1).map_or(u64::MAX, |(at, _)| *at);
-        let stalls = self.stalls.iter().filter(|it| it.end.saturating_sub(first_leader) >= self.election_timeout);
-        let stalls = stalls.filter_map(|it| clipped(&(it.start.max(first_leader)..it.end), part));
-        let mut outages: Vec<_> = self.vacancies(part).chain(stalls).collect();
+        let stalls = self.stalls.iter().filter(|stall| stall.end.saturating_sub(first_leader) >= self.election_timeout);
+        let stalls = stalls.filter_map(|stall| clipped(&(stall.start.max(first_leader)..stall.end), part));
+        let mut outages: Vec<_> = self.leaderless_periods(part).chain(stalls).collect();
         outages.sort_by_key(|outage| outage.start);
         outages.dedup_by(|next, last| {
-            // A leader that is gone again at once, or before it has answered anything, does not end an outage.
-            let later = &self.ends[self.ends.partition_point(|it| it.at < last.end)..];
-            let mut between = later.iter().take_while(|it| it.at < next.start);
-            let is_fruitless = next.start < last.end + self.election_timeout
-                && !between.any(|it| it.ending == Ending::Replied && it.waited > 0);
-            let is_same = last.start > 0 && (is_fruitless || next.start < last.end + self.election_timeout / 10);
-            if is_same {
+            // A leader does not end an outage if it loses its leadership at once, or before it has replied to any
+            // operation.
+            let later = &self.ends[self.ends.partition_point(|end| end.at < last.end)..];
+            let mut between = later.iter().take_while(|end| end.at < next.start);
+            let served_nothing = next.start < last.end + self.election_timeout
+                && !between.any(|end| end.ending == Ending::Replied && end.waited > 0);
+            let is_same_outage =
+                last.start > 0 && (served_nothing || next.start < last.end + self.election_timeout / 10);
+            if is_same_outage {
                 last.end = last.end.max(next.end);
             }
-            is_same
+            is_same_outage
         });
         outages
     }
@@ -153,19 +159,19 @@ impl Course {
         }
         let counts = ends.iter().zip(["answered", "not done", "unknown"]).filter(|(count, _)| **count > 0);
         let mut clients: Vec<String> = counts.map(|(count, name)| format!("{count} {name}")).collect();
-        let waiting = self.ends.iter().filter(|it| it.at - it.waited < time.end && time.end <= it.at).count();
+        let waiting = self.ends.iter().filter(|end| end.at - end.waited < time.end && time.end <= end.at).count();
         clients.extend((waiting > 0 && (is_outage || clients.is_empty())).then(|| format!("{waiting} still waiting")));
         clients.extend((waited > 0).then(|| format!("slowest {}", duration(waited))));
         if clients.is_empty() {
             clients.push("clients are idle".into());
         }
         let cluster = if is_outage { self.describe_outage(&time) } else { self.describe_service(&time, outages) };
-        let listed = self.incidents.iter().filter(|it| time.contains(&it.at)).cloned().collect();
+        let listed = self.incidents.iter().filter(|incident| time.contains(&incident.at)).cloned().collect();
         Period { time, is_outage, cluster, clients: clients.join(", "), ends, listed, unlisted: String::new() }
     }
 
     fn describe_outage(&self, time: &Range<u64>) -> String {
-        let vacant: u64 = self.vacancies(time).map(|it| length(&it)).sum();
+        let vacant: u64 = self.leaderless_periods(time).map(|vacancy| length(&vacancy)).sum();
         let state = match vacant * 10 / length(time) {
             0 => format!("{}, clients wait", self.describe_leaders(time)),
             1..8 => format!("no leader for {} of it", duration(vacant)),
@@ -175,7 +181,7 @@ impl Course {
     }
 
     fn describe_service(&self, time: &Range<u64>, outages: &[Range<u64>]) -> String {
-        let short: Vec<u64> = outages.iter().filter(|it| time.contains(&it.start)).map(length).collect();
+        let short: Vec<u64> = outages.iter().filter(|outage| time.contains(&outage.start)).map(length).collect();
         let leaders = self.describe_leaders(time);
         match short.len() as u64 {
             0 => leaders,
@@ -186,7 +192,7 @@ impl Course {
     fn describe_leaders(&self, time: &Range<u64>) -> String {
         let first = self.leaders.partition_point(|(at, _)| *at <= time.start) - 1;
         let changes = self.leaders[first..].iter().take_while(|(at, _)| *at < time.end);
-        let mut names: Vec<String> = changes.filter_map(|(_, view)| view.map(|it| it.node.to_string())).collect();
+        let mut names: Vec<String> = changes.filter_map(|(_, view)| view.map(|view| view.node.to_string())).collect();
         names.dedup();
         match &names[..] {
             [only] => format!("{only} leads"),
@@ -195,9 +201,9 @@ impl Course {
         }
     }
 
-    /// `outages` has the longest first.
+    /// The sentences about the whole of `part`. `outages` must be sorted with the longest first.
     fn totals(&self, part: &Range<u64>, outages: &[Range<u64>]) -> Vec<String> {
-        let outages: Vec<_> = outages.iter().filter(|it| it.start > 0).collect();
+        let outages: Vec<_> = outages.iter().filter(|outage| outage.start > 0).collect();
         let elections = self.leaders.iter().filter(|(at, leader)| leader.is_some() && part.contains(at));
         let mut first = format!(
             "In {}: {} won, {}",
@@ -207,12 +213,13 @@ impl Course {
         );
         if let Some(longest) = outages.first() {
             let sum = duration(outages.iter().copied().map(length).sum());
-            let which = if outages.len() > 1 { " in all, the longest" } else { "" };
-            first += &format!(" ({sum}{which} at {})", clock(longest.start));
+            let qualifier = if outages.len() > 1 { " in all, the longest" } else { "" };
+            first += &format!(" ({sum}{qualifier} at {})", clock(longest.start));
         }
         let losses = self.losses.iter().filter(|at| part.contains(at)).count() as u64;
         first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
-        let errors = by_frequency(self.ends_in(part).filter_map(|it| it.error.as_deref())).into_iter().take(ERRORS_MAX);
+        let errors =
+            by_frequency(self.ends_in(part).filter_map(|end| end.error.as_deref())).into_iter().take(ERRORS_MAX);
         let errors = errors.map(|(error, count)| {
             shortened(&format!("{} ended with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
         });
@@ -220,15 +227,16 @@ impl Course {
     }
 }
 
-/// Leaves out the lightest incidents, of the fullest periods first, until all lines fit.
+/// Leaves out the incidents with the lowest weight, starting with the periods that have the most, until all lines fit.
 fn fit_incidents(periods: &mut [Period]) {
     let mut left_out = vec![Vec::new(); periods.len()];
     let mut rows: usize = periods.iter().map(|period| 1 + period.listed.len()).sum();
     while rows > ROWS_MAX {
         let candidates = periods.iter().enumerate().filter_map(|(number, period)| {
-            let (position, lightest) = period.listed.iter().enumerate().rev().min_by_key(|(_, it)| it.weight)?;
+            let (position, lightest) =
+                period.listed.iter().enumerate().rev().min_by_key(|(_, incident)| incident.weight)?;
             let weight = lightest.weight + u8::from(period.is_outage);
-            // The count of a single incident takes as much room as its text.
+            // A period's only incident is never left out, because the line that counts it would take the same space.
             (period.listed.len() + left_out[number].len() > 1).then_some((
                 weight,
                 Reverse(period.listed.len()),
@@ -243,10 +251,10 @@ fn fit_incidents(periods: &mut [Period]) {
     for (period, left_out) in periods.iter_mut().zip(left_out) {
         if left_out.len() <= 1 {
             period.listed.extend(left_out);
-            period.listed.sort_by_key(|it| it.at);
+            period.listed.sort_by_key(|incident| incident.at);
             continue;
         }
-        let kinds = by_frequency(left_out.iter().map(|it| it.kind.as_str()));
+        let kinds = by_frequency(left_out.iter().map(|incident| incident.kind.as_str()));
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count}× {kind}")).collect();
         period.unlisted = format!("{}{}", if period.listed.is_empty() { "" } else { "also " }, kinds.join(", "));
     }
@@ -272,10 +280,10 @@ impl Overview {
     pub(super) fn text(&self) -> String {
         let mut text = String::from("\nOverview\n");
         text.extend(self.totals.iter().map(|line| format!("  {line}\n")));
-        let width = self.periods.iter().map(|it| it.cluster.len()).max().unwrap_or(0) + 3;
+        let width = self.periods.iter().map(|period| period.cluster.len()).max().unwrap_or(0) + 3;
         for Period { time, cluster, clients, listed, unlisted, .. } in &self.periods {
             text += &format!("{:>12}  {:.<width$} {clients}\n", clock(time.start), format!("{cluster} "));
-            let listed = listed.iter().map(|it| (clock(it.at), &it.text));
+            let listed = listed.iter().map(|incident| (clock(incident.at), &incident.text));
             for (time, line) in listed.chain((!unlisted.is_empty()).then_some((String::new(), unlisted))) {
                 text += &format!("{time:>12}    - {}\n", shortened(line, TEXT_CHARS_MAX));
             }
@@ -285,7 +293,8 @@ impl Overview {
 
     /// The longest outage after the start, or else the longest period.
     pub(super) fn notable_period(&self) -> Option<Range<u64>> {
-        let period = self.periods.iter().max_by_key(|it| (it.is_outage && it.time.start > 0, length(&it.time)));
-        period.map(|it| it.time.clone())
+        let period =
+            self.periods.iter().max_by_key(|period| (period.is_outage && period.time.start > 0, length(&period.time)));
+        period.map(|period| period.time.clone())
     }
 }

@@ -1,5 +1,5 @@
-//! Tests of stories. A story explains a simulated run in prose. The tests check which sentences the story of a small
-//! run has, their order, and what the story leaves out.
+//! Tests of explanations, which describe a simulated run in prose. The tests check which sentences the explanation of a
+//! small run has, their order, and what the explanation leaves out.
 
 use super::*;
 use crate::{oracle::Oracle, outcome::Counter};
@@ -8,24 +8,25 @@ fn explanation(lines: &str) -> Explanation {
     narrate(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap(), None)
 }
 
-fn assert_contains_in_order(story: &Explanation, sentences: &[&str]) {
-    let mut rest = story.text.as_str();
+fn assert_contains_in_order(explanation: &Explanation, sentences: &[&str]) {
+    let mut rest = explanation.text.as_str();
     for sentence in sentences {
-        let at =
-            rest.find(sentence).unwrap_or_else(|| panic!("\"{sentence}\" is missing or out of order:\n{}", story.text));
+        let at = rest
+            .find(sentence)
+            .unwrap_or_else(|| panic!("\"{sentence}\" is missing or out of order:\n{}", explanation.text));
         rest = &rest[at + sentence.len()..];
     }
 }
 
 #[test]
 fn events_are_described_in_order() {
-    let story = explanation(
+    let explained = explanation(
         "at 1600ms c0 put k v\nafter c0.1 partition n0 | n1 n2 for=20ms\nat 1700ms crash n2 power for=50ms\n\
          at 1800ms pause n0 for=10ms\nat 1900ms slow n1 disk 3ms for=5ms\nrun 2s\nliveness off",
     );
-    assert_eq!(story.outcome.violation, None);
+    assert_eq!(explained.outcome.violation, None);
     assert_contains_in_order(
-        &story,
+        &explained,
         &[
             "a test: 3 members (majority, window 64), 2 clients, seed 0",
             "What happened",
@@ -34,33 +35,33 @@ fn events_are_described_in_order() {
         ],
     );
     assert_contains_in_order(
-        &story,
+        &explained,
         &["leads view", "> at 1600ms c0 put k v   (c0.1)", "chosen in view", "c0.1 ends: ok @ revision 1, from n"],
     );
     assert_contains_in_order(
-        &story,
+        &explained,
         &["Messages from n1 and n2 to n0, and from n0 to n1 and n2 are lost from now on.", "A cut is over."],
     );
-    assert_contains_in_order(&story, &["1.700 s  n2 loses power.", "1.750 s  n2 starts again (start number 2)."]);
+    assert_contains_in_order(&explained, &["1.700 s  n2 loses power.", "1.750 s  n2 starts again (start number 2)."]);
     assert_contains_in_order(
-        &story,
+        &explained,
         &["n0 is paused", "n0 resumes", "A fault slows n1's disk by 3ms.", "The slowdown of n1's disk ends."],
     );
-    assert_contains_in_order(&story, &["2.000 s  The run ends. No property was violated."]);
-    assert!(!story.text.contains("What mattered"));
+    assert_contains_in_order(&explained, &["2.000 s  The run ends. No property was violated."]);
+    assert!(!explained.text.contains("What mattered"));
 }
 
 #[test]
 fn link_and_clock_faults_are_described() {
-    let story = explanation(
+    let explained = explanation(
         "network queue=1\norder slow-link n0>n1 9ms\nat 1500ms clog n0>n1 n0>n2 for=90ms times=2 gap=5ms\n\
          at 1700ms cut n1>n0 n0>n1 for=5ms times=2 gap=3ms\nat 1800ms jump n1 2s\nat 1810ms jump n2 -30ms\nrun 2s\n\
          liveness off",
     );
-    assert_contains_in_order(&story, &["From now on messages are delayed: from n0 to n1 by 9ms."]);
-    assert_contains_in_order(&story, &["Messages from n0 to n1 and n2 are held back from now on."]);
+    assert_contains_in_order(&explained, &["From now on messages are delayed: from n0 to n1 by 9ms."]);
+    assert_contains_in_order(&explained, &["Messages from n0 to n1 and n2 are held back from now on."]);
     assert_contains_in_order(
-        &story,
+        &explained,
         &[
             "A clog is over: the held messages arrive at once and in order.",
             "are held back from now on",
@@ -68,36 +69,36 @@ fn link_and_clock_faults_are_described() {
         ],
     );
     assert_contains_in_order(
-        &story,
+        &explained,
         &["are lost from now on.", "A cut is over.", "1.708 s  Messages from", "A cut is over."],
     );
     assert_contains_in_order(
-        &story,
+        &explained,
         &["n1's clock jumps ahead by 2s.", "n2's machine sets its clock back by 30ms: time stands still for n2"],
     );
-    assert_contains_in_order(&story, &["lost on"]);
+    assert_contains_in_order(&explained, &["lost on"]);
 }
 
 #[test]
 fn many_operations_are_summarized() {
-    let story = explanation("workload ops=40\nrun 2s\nliveness off");
-    assert_contains_in_order(&story, &["leads view", "operations answered, indexes 1 to "]);
-    assert!(story.text.lines().count() < 30, "{}", story.text);
+    let explained = explanation("workload ops=40\nrun 2s\nliveness off");
+    assert_contains_in_order(&explained, &["leads view", "operations answered, indexes 1 to "]);
+    assert!(explained.text.lines().count() < 30, "{}", explained.text);
 }
 
 /// A line of a scenario is *necessary* if the violation does not occur without it.
 #[test]
 fn explanation_lists_necessary_lines_before_the_last_steps() {
-    let story = explanation(
+    let explained = explanation(
         "expect violation liveness\nat 100ms c0 put k v\nat 300ms pause n0 for=3ms\nrun 500ms\nliveness within=1us",
     );
-    assert_eq!(story.outcome.violation.as_ref().unwrap().oracle, Oracle::Liveness);
+    assert_eq!(explained.outcome.violation.as_ref().unwrap().oracle, Oracle::Liveness);
     assert_contains_in_order(
-        &story,
+        &explained,
         &["What went wrong", "liveness at ", "What mattered", "Without any one", "liveness within=1us"],
     );
-    assert_contains_in_order(&story, &["What happened", "The last steps", "VIOLATION of liveness"]);
-    assert!(!story.text.contains("    at 300ms pause"), "{}", story.text);
+    assert_contains_in_order(&explained, &["What happened", "The last steps", "VIOLATION of liveness"]);
+    assert!(!explained.text.contains("    at 300ms pause"), "{}", explained.text);
 }
 
 #[test]
@@ -107,16 +108,20 @@ fn absence_of_necessary_lines_is_reported() {
     let violation = crate::oracle::Violation { oracle: Oracle::Health, time: iosdb_core::Time(5), text: "no".into() };
     let outcome = Outcome { violation: Some(violation), ..Outcome::default() };
     assert_contains_in_order(
-        &Explanation { text: necessary_lines(&mut World::default(), &scenario, &outcome), outcome, untold: None },
+        &Explanation {
+            text: necessary_lines(&mut World::default(), &scenario, &outcome),
+            outcome,
+            suggested_period: None,
+        },
         &["What mattered", "No single line"],
     );
 }
 
 #[test]
 fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
-    let story = explanation("at 1ms crash leader\nat 1s c0 put k v");
+    let explained = explanation("at 1ms crash leader\nat 1s c0 put k v");
     assert_contains_in_order(
-        &story,
+        &explained,
         &[
             "> at 1ms crash leader",
             "NO EFFECT: no member leads",
@@ -130,51 +135,51 @@ fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
 }
 
 #[test]
-fn the_overview_tells_outages_with_their_causes() {
-    let story = explanation(
+fn the_overview_lists_outages_with_their_causes() {
+    let explained = explanation(
         "workload ops=200 think=50ms..100ms stale=0%\nat 1ms pause leader\nat 2s crash leader power for=100ms\n\
          at 5s partition n0 n1 n2 | c0 c1 for=1500ms\nrun 9s\nliveness off",
     );
-    let overview = story.text.split("\n\n").nth(1).unwrap();
+    let overview = explained.text.split("\n\n").nth(1).unwrap();
     assert!(overview.contains("2 outages") && !overview.contains("pause"), "{overview}");
     assert_contains_in_order(
-        &story,
+        &explained,
         &["start of", " leads .", "answered", "OUTAGE", "no leader", "2.000 s    - leader n", "back after 100ms"],
     );
-    assert_contains_in_order(&story, &["back after 100ms", "OUTAGE", "leads, clients wait", "slowest"]);
+    assert_contains_in_order(&explained, &["back after 100ms", "OUTAGE", "leads, clients wait", "slowest"]);
 }
 
 #[test]
 fn the_overview_stays_short_and_counts_as_the_summary_does() {
     let faults: String = (1..20).map(|n| format!("at {n}s crash all power for=10ms\n")).collect();
     let text = format!("workload ops=60 think=0s..1s lockers=1 random_clients=1\n{faults}at 3s crash c0\nrun 20s");
-    let story = explanation(&text);
-    assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
+    let explained = explanation(&text);
+    assert!(explained.text.lines().count() <= 33 && explained.suggested_period.is_some(), "{}", explained.text);
     let scenario = format!("ios-scenario 1\n{text}").parse().unwrap();
     let (course, outcome) = World::default().listen(&scenario, Course::new(&scenario), Course::on_event);
     let periods = course.overview(0..u64::MAX, outcome.end_time.0).periods;
-    let sums = [0, 1, 2].map(|ending| periods.iter().map(|it| it.ends[ending]).sum::<u64>());
-    let [answered, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|it| outcome.counters.get(it));
-    assert_eq!(sums, [answered, not_done, outcome.operations - answered - not_done]);
+    let sums = [0, 1, 2].map(|ending| periods.iter().map(|period| period.ends[ending]).sum::<u64>());
+    let [replied, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
+    assert_eq!(sums, [replied, not_done, outcome.operations - replied - not_done]);
 }
 
 #[test]
 fn a_paused_client_is_no_outage() {
-    let story = explanation("at 2s c0 put k v\nat 2s pause c0 for=2s\nrun 5s\nliveness off");
-    assert_contains_in_order(&story, &["0 outages"]);
+    let explained = explanation("at 2s c0 put k v\nat 2s pause c0 for=2s\nrun 5s\nliveness off");
+    assert_contains_in_order(&explained, &["0 outages"]);
 }
 
 #[test]
 fn the_cause_of_an_outage_is_listed_among_many_faults() {
     let pauses: String = (10..40).map(|n| format!("at {n}00ms crash n4 process for=10ms\n")).collect();
-    let story = explanation(&format!(
+    let explained = explanation(&format!(
         "cluster members=5\n{pauses}at 6s partition n0 | n1 | n2 | n3 | n4\nrun 8s\nliveness off"
     ));
-    assert_contains_in_order(&story, &["6.000 s    - partition", "OUTAGE", "steps down"]);
+    assert_contains_in_order(&explained, &["6.000 s    - partition", "OUTAGE", "steps down"]);
 }
 
 #[test]
 fn a_new_configuration_is_no_outage() {
-    let story = explanation("at 2s change leader window=4\nrun 3s\nliveness off");
-    assert_contains_in_order(&story, &["0 outages", "takes effect (epoch 1)"]);
+    let explained = explanation("at 2s change leader window=4\nrun 3s\nliveness off");
+    assert_contains_in_order(&explained, &["0 outages", "takes effect (epoch 1)"]);
 }

@@ -1,5 +1,5 @@
-//! Makes legal but rare events common, as FoundationDB's buggify does: timeouts, refusals, new views and very late
-//! messages. Each is switched on for a whole run, and aimed at moments when something is in progress.
+//! Makes legal but rare events common, as FoundationDB's buggify does: timeouts, rejections, new views and very late
+//! messages. Each kind is switched on for a whole run, and is injected while a member is waiting for something.
 //!
 //! The core has no hook for this. Each event is a line of the scenario, so the shrinker can remove it.
 
@@ -12,8 +12,8 @@ use EventKind::{Receives, Sends};
 use MessageKind as Kind;
 use iosdb_core::{Nanos, Time};
 
-/// The events after which a member waits for something, each with about how often it occurs in a run.
-const MOMENTS: &[(EventKind, u64)] = &[
+/// The events after which a member waits for something, each with its approximate number of occurrences in a run.
+const WAITING_EVENTS: &[(EventKind, u64)] = &[
     (EventKind::Stands, 4),
     (EventKind::Leads, 4),
     (EventKind::OpensWindow, 4),
@@ -73,9 +73,9 @@ pub(super) fn buggify(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// A member sleeps until its timers are due, or an answer comes about when its receiver gives up.
+/// Pauses a member until its timers are due, or delays a response until about the time at which its receiver gives up.
 fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
-    at_moments(rng, scenario, 3, |rng, scenario| {
+    after_waiting_events(rng, scenario, 3, |rng, scenario| {
         Pause { node: Target::It, fault_duration: Some(timeout(rng, scenario)).into() }.into()
     });
     for _ in 0..rng.range(2, 12) {
@@ -86,9 +86,9 @@ fn timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// A disk refuses writes, so that its member refuses requests, snapshots and handovers. Or a client hangs up.
+/// Fills a disk, so that its member rejects requests, snapshots and handovers, or disconnects a client.
 fn rejections(rng: &mut Sampler, scenario: &mut Scenario) {
-    at_moments(rng, scenario, 8, |rng, scenario| {
+    after_waiting_events(rng, scenario, 8, |rng, scenario| {
         if rng.one_in(3) {
             return Disconnect { client: ClientId(rng.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }.into();
         }
@@ -98,7 +98,7 @@ fn rejections(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 fn new_views(rng: &mut Sampler, scenario: &mut Scenario) {
-    at_moments(rng, scenario, 16, |rng, _| match rng.coin() {
+    after_waiting_events(rng, scenario, 16, |rng, _| match rng.coin() {
         true => Reject { node: Target::Leader }.into(),
         false => Transfer { node: Target::Leader, to: None }.into(),
     });
@@ -108,22 +108,23 @@ fn late_messages(rng: &mut Sampler, scenario: &mut Scenario) {
     for &kind in RESPONSES.iter().chain(REQUESTS).filter(|_| rng.coin()) {
         scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action: Echo { kind }.into() });
     }
-    // These do harm while no other handover is under way, so an echo would come at the wrong time.
+    // A stale message of these kinds is dangerous only while no other handover is in progress. The fault `echo` repeats
+    // an old message along with a new one, so a delayed duplicate is used instead.
     for kind in [Kind::Transfer, Kind::Released] {
         let effect = Delivery::Duplicate(timeout(rng, scenario));
         add_override(scenario, kind, None, effect);
     }
 }
 
-/// Plans up to `count_max` actions, each within a message delay after one of the [`MOMENTS`].
-fn at_moments(
+/// Plans up to `count_max` actions, each within a message delay after one of the [`WAITING_EVENTS`].
+fn after_waiting_events(
     rng: &mut Sampler,
     scenario: &mut Scenario,
     count_max: u64,
     action: fn(&mut Sampler, &Scenario) -> Action,
 ) {
     for _ in 0..rng.range(count_max / 2, count_max) {
-        let (event, occurrences) = *rng.pick(MOMENTS);
+        let (event, occurrences) = *rng.pick(WAITING_EVENTS);
         let nth = rng.range(1, occurrences);
         let delay = rng.log_uniform_nanos(1_000, scenario.network.delay.1.0);
         let condition = when(NodeSelector::Any, event, None, nth as u32, delay);
@@ -131,7 +132,7 @@ fn at_moments(
     }
 }
 
-/// A time between the shortest and the longest that a member waits for an answer.
+/// A random duration between the shortest and the longest time for which a member waits for a response.
 fn timeout(rng: &mut Sampler, scenario: &Scenario) -> Nanos {
     let options = &scenario.cluster.options;
     Nanos(rng.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))

@@ -99,8 +99,8 @@ fn resize_cluster(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// A member loses its disk, and gets a new one. The operator retries until the new disk has a vote. The stable members,
-/// which must make progress in the liveness phase, are exempt.
+/// A member loses its disk, and gets a new one. The operator retries until the member is a voter again. The stable
+/// members, which must make progress in the liveness phase, are exempt.
 fn replace_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     let stable = scenario.stable_members();
     // A member whose disk is copied is exempt, because the copy cannot be restored onto a new disk.
@@ -166,8 +166,8 @@ fn crash_on_new_epoch(rng: &mut Sampler, scenario: &mut Scenario) {
 /// the entry is committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs,
 /// and the member learns the end of the epoch from a snapshot.
 ///
-/// Returns whether the situation was planned; the cluster's settings may rule it out. If it was planned, the caller
-/// should not add a retried change, because that change could start epoch 1 too early.
+/// Returns whether this case was planned; the cluster's settings may rule it out. If it was planned, the caller should
+/// not add a retried change, because that change could start epoch 1 too early.
 fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
@@ -222,11 +222,11 @@ fn late_epoch_end(rng: &mut Sampler, scenario: &mut Scenario) -> bool {
     true
 }
 
-fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Nanos) -> Condition {
-    Condition::Event(Trigger { who, event, index: None, view: None, peer: None, nth, before: false, delay })
+fn when(selector: NodeSelector, event: EventKind, nth: u32, delay: Nanos) -> Condition {
+    Condition::Event(Trigger { selector, event, index: None, view: None, peer: None, nth, before: false, delay })
 }
 
-/// The member that is asked for a change: usually the leader, because other members refuse changes.
+/// The member that receives a change request: usually the leader, because other members reject changes.
 fn target(rng: &mut Sampler, scenario: &Scenario) -> Target {
     if rng.one_in(3) { rng.fault_target(scenario.cluster.nodes) } else { Target::Leader }
 }
@@ -237,19 +237,20 @@ fn after_election(rng: &mut Sampler) -> Condition {
     when(NodeSelector::Any, EventKind::OpensWindow, rng.range(1, 4) as u32, delay)
 }
 
+/// Generates the settings that a configuration change sets.
 pub(super) fn settings(rng: &mut Sampler, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
     let window = rng.coin().then(|| if rng.one_in(4) { 1 } else { rng.log_uniform(1, 64) });
     let lease = cluster.lease.filter(|_| rng.coin()).map(|lease| rng.coin().then_some(lease));
     let members = cluster.nodes - cluster.spares;
     let quorum = rng.coin().then(|| quorum(rng, members)).filter(|quorum| is_viable(scenario, quorum));
-    let level = rng.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
+    let feature_level = rng.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_FEATURE_LEVEL);
     let other = rng.one_in(3).then(|| other_setting(rng, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
-    Settings { values: values.into_iter().flatten().collect(), roles: None, level }
+    Settings { values: values.into_iter().flatten().collect(), roles: None, level: feature_level }
 }
 
-/// Draws a setting other than the quorum system, the window and the lease.
+/// Generates a setting other than the quorum system, the window and the lease.
 fn other_setting(rng: &mut Sampler, Scenario { cluster, .. }: &Scenario) -> Setting {
     if rng.coin() {
         Setting::SessionTtl(cluster.session_ttl.times(rng.range(2, 4)))
@@ -272,8 +273,8 @@ fn quorum(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
 /// synced data.
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
-    let draft = ConfigurationSpec { members, quorum: quorum.clone(), ..ConfigurationSpec::default() };
-    let configuration = Configuration::new(draft).expect("the quorum system is valid for these members");
+    let spec = ConfigurationSpec { members, quorum: quorum.clone(), ..ConfigurationSpec::default() };
+    let configuration = Configuration::new(spec).expect("the quorum system is valid for these members");
     let stable: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();
     let member_that_loses_data = |line: &Line| match &line.action {

@@ -1,9 +1,9 @@
-//! Draws the kinds of clients of a seed. Each kind is drawn independently of the others, and of all faults.
+//! Generates the kinds of clients of a seed. Each kind is chosen independently of the others, and of all faults.
 
 use super::sampler::{Sampler, Substream};
 use crate::scenario::{EtcdWorkload, LockRequestKind, Scenario, Workload};
 
-/// A `calm` scenario is one that gets no faults.
+/// Adds clients of each kind to the workload. A `calm` scenario is one that gets no faults.
 pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     let substream = |stream| Sampler::substream(seed, stream);
     let workload = &mut scenario.workload;
@@ -12,20 +12,21 @@ pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     let rng = &mut substream(Substream::Locks);
     workload.lockers = workload.lockers.max(if rng.range(1, 9) <= 4 { rng.range(1, 4) as u8 } else { 0 });
     if workload.lockers > 0 {
-        claims(rng, calm, workload);
+        choose_lock_kind(rng, calm, workload);
     }
     let rng = &mut substream(Substream::Bank);
     workload.bank_clients = if rng.one_in(12) { rng.range(1, 4) as u8 } else { 0 };
     etcd_clients(&mut substream(Substream::Etcd), scenario);
     let rng = &mut substream(Substream::RandomRequests);
     random_clients(rng, &mut scenario.workload);
-    // Some seeds keep the keys apart, so that their history owes nothing to the model of the store.
+    // Some seeds give each kind of client its own keys, so that checking their history does not depend on the model of
+    // the store.
     scenario.workload.shared_keys = !rng.one_in(5);
     rejections(rng, scenario);
 }
 
-/// Draws the kind of claim (a lock, an election, and so on) for which the clients called *lockers* compete.
-fn claims(rng: &mut Sampler, calm: bool, workload: &mut Workload) {
+/// Chooses what the *lockers* (the clients of the lock workload) compete for: a lock, an election, and so on.
+fn choose_lock_kind(rng: &mut Sampler, calm: bool, workload: &mut Workload) {
     workload.claim = match rng.range(0, 13) {
         0..4 => LockRequestKind::Lock,
         4..8 => LockRequestKind::Election,
@@ -73,8 +74,8 @@ fn random_clients(rng: &mut Sampler, workload: &mut Workload) {
     }
 }
 
-/// Draws alarms and a quota. Only random requests and random etcd calls raise alarms, and delete enough to get below a
-/// quota again.
+/// Sometimes enables alarms and a quota. This needs random requests or random etcd calls, because only they raise
+/// alarms, and delete enough to get below a quota again.
 fn rejections(rng: &mut Sampler, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.random_clients == 0 && workload.etcd.calls == 0 {
         return;

@@ -7,13 +7,13 @@ use crate::{
 };
 use iosdb_core::{Delegate, Nanos, NodeId, NodeSet, Participant, QuorumSpec, Seal, journal::segment_bytes_min};
 
-/// Whether the cluster starts with three or five members, and with the quorum and the modes that are shipped. Some
-/// faults change those later, so the share is well above one half.
+/// Whether the cluster starts with three or five members, and with the default quorum and modes. This holds for 70% of
+/// the seeds, well above one half, because some faults change these settings later.
 pub(super) fn has_default_modes(seed: u64) -> bool {
     Sampler::substream(seed, Substream::DefaultModes).range(1, 10) <= 7
 }
 
-/// Draws the cluster's size and settings.
+/// Generates the cluster's size and settings.
 pub(super) fn cluster(rng: &mut Sampler, seed: u64) -> Cluster {
     let substream = &mut Sampler::substream(seed, Substream::ByteLimits);
     let mut cluster = Cluster { nodes: *rng.pick(&[3, 3, 3, 3, 3, 5]), ..Cluster::default() };
@@ -60,7 +60,7 @@ pub(super) fn cluster(rng: &mut Sampler, seed: u64) -> Cluster {
     cluster
 }
 
-/// Draws any size, quorum system and modes of replication.
+/// Generates an arbitrary size, quorum system and modes of replication.
 fn generate_modes(rng: &mut Sampler, cluster: &mut Cluster) {
     cluster.nodes =
         if rng.one_in(120) { NODES_MAX } else { *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6, 7]) };
@@ -91,8 +91,8 @@ fn generate_modes(rng: &mut Sampler, cluster: &mut Cluster) {
     options.journal.seal = if rng.coin() { Seal::Eager } else { Seal::Lazy };
 }
 
-/// Draws weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can yield
-/// every legal pair of quorum sizes.
+/// Generates weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can
+/// yield every legal pair of quorum sizes.
 fn weighted(rng: &mut Sampler, nodes: u64) -> QuorumSpec {
     let has_equal_weights = rng.coin();
     let weights: Vec<u16> = (0..nodes).map(|_| if has_equal_weights { 1 } else { rng.range(1, 4) as u16 }).collect();
@@ -109,22 +109,22 @@ fn grid(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
     QuorumSpec::Grid { rows, columns: nodes / rows, transposed: rng.coin() }
 }
 
-/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of the random
-/// quorums, so that every Q1 intersects every Q2.
+/// Generates a few random quorums for one phase. Each quorum of the other phase takes one member from each of the
+/// random quorums, so that every Q1 intersects every Q2.
 fn explicit(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
-    let draw_sets = |rng: &mut Sampler| {
-        let draw_set = |rng: &mut Sampler| {
+    let generate_sets = |rng: &mut Sampler| {
+        let generate_set = |rng: &mut Sampler| {
             let required = NodeId(rng.range(0, u64::from(nodes) - 1) as u8);
             (0..nodes).map(NodeId).filter(|node| *node == required || rng.coin()).collect::<NodeSet>()
         };
-        (0..rng.range(1, 4)).map(|_| draw_set(rng)).collect::<Vec<_>>()
+        (0..rng.range(1, 4)).map(|_| generate_set(rng)).collect::<Vec<_>>()
     };
-    let quorums = draw_sets(rng);
-    let draw_intersecting = |rng: &mut Sampler| {
+    let quorums = generate_sets(rng);
+    let generate_intersecting = |rng: &mut Sampler| {
         let pick_member = |set: &NodeSet| *rng.pick(&set.iter().collect::<Vec<_>>());
         quorums.iter().map(pick_member).collect::<NodeSet>()
     };
-    let intersecting = (0..rng.range(1, 4)).map(|_| draw_intersecting(rng)).collect();
+    let intersecting = (0..rng.range(1, 4)).map(|_| generate_intersecting(rng)).collect();
     if rng.coin() {
         QuorumSpec::Explicit { phase2: quorums, phase1: intersecting }
     } else {
@@ -132,8 +132,8 @@ fn explicit(rng: &mut Sampler, nodes: u8) -> QuorumSpec {
     }
 }
 
-/// Draws the workload. In three of four seeds, clients spread their operations over the run. In the others, they send
-/// operations as fast as they can.
+/// Generates the workload. In three of four seeds, clients spread their operations over the run. In the others, they
+/// send operations as fast as they can.
 pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u64) -> Workload {
     let in_flight = if rng.one_in(3) { 1 } else { rng.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
@@ -144,8 +144,8 @@ pub(super) fn workload(rng: &mut Sampler, cluster: &Cluster, run: Nanos, ops: u6
         reads: Percent(*rng.pick(&[0, 10, 30, 50, 90])),
         participant: Percent(match cluster.options.participant_read {
             true => *rng.pick(&[10, 50, 100]),
-            // Sometimes clients ask for participant reads although the cluster has them turned off. Such reads must be
-            // refused.
+            // Sometimes clients request participant reads although the cluster has them turned off. Such reads must be
+            // rejected.
             false if rng.one_in(8) => 10,
             false => 0,
         }),
@@ -174,8 +174,8 @@ pub(super) fn pipeline(rng: &mut Sampler, Scenario { cluster, workload, client_n
     options.max_batch_bytes = options.max_batch_bytes.max(4 << 10);
 }
 
-/// Draws the properties of links. Normal delays stay well below the election timeout, because a run without a leader
-/// would test little.
+/// Generates the properties of links. Normal delays stay well below the election timeout, because a run without a
+/// leader would test little.
 pub(super) fn links(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Links {
     let delay_min = rng.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Nanos(delay_min), Nanos(delay_min * rng.range(1, 4))), ..Links::default() };
@@ -201,8 +201,8 @@ pub(super) fn disk(rng: &mut Sampler, timeout: Nanos, has_faults: bool) -> Disk 
     disk
 }
 
-/// Draws how much each clock runs fast or slow: at most 500 ppm. The oracle that checks log time needs a known bound on
-/// this drift. Real quartz clocks stay well below the bound, at 100 ppm.
+/// Generates how much each clock runs fast or slow: at most 500 ppm. The oracle that checks log time needs a known
+/// bound on this drift. Real quartz clocks stay well below the bound, at 100 ppm.
 pub(super) fn clocks(rng: &mut Sampler, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {

@@ -63,7 +63,7 @@ fn change_members(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
     add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Nanos::millis(1)), flap } });
 }
 
-/// A member restarts with damage, and repairs the damage from its peers. Half of the time, the member's messages are
+/// A member restarts with a corrupt disk, and repairs it from its peers. Half of the time, the member's messages are
 /// held back at first, which prolongs the repair.
 fn repair(rng: &mut Sampler, scenario: &mut Scenario, at: u64) {
     let corrupted = any_member(rng, scenario);

@@ -31,28 +31,28 @@ pub(super) fn contested_index(registry: &Registry, rng: &mut Sampler, scenario: 
     for _ in 0..LEADERS {
         let mut dry_run = scenario.clone();
         dry_run.run = last_interrupted
-            .map_or(Nanos(scenario.run.0 / 3), |moment| Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
+            .map_or(Nanos(scenario.run.0 / 3), |point| Nanos(point.time.0) + timeout.times(TAIL_TIMEOUTS));
         let trigger_points = trigger_points(registry, &dry_run);
-        let proposals = trigger_points.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
+        let proposals = trigger_points.iter().filter(|point| point.event.kind == EventKind::Proposes);
         let next = match last_interrupted {
             None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **rng.pick(&all)),
             Some(last) => proposals
                 .copied()
-                .find(|moment| moment.event.index == last.event.index && moment.event.view > last.event.view),
+                .find(|point| point.event.index == last.event.index && point.event.view > last.event.view),
         };
-        let Some(moment) = next else { break };
-        interrupt(rng, scenario, &moment);
-        scenario.run = scenario.run.max(Nanos(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
-        last_interrupted = Some(moment);
+        let Some(point) = next else { break };
+        interrupt(rng, scenario, &point);
+        scenario.run = scenario.run.max(Nanos(point.time.0) + timeout.times(TAIL_TIMEOUTS));
+        last_interrupted = Some(point);
     }
 }
 
 /// Cuts a leader off right after its proposal. The `Accept` and `Accepted` messages of its view for this index arrive
 /// late, or not at all.
-fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, moment: &TriggerPoint) {
+fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, proposal: &TriggerPoint) {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let view = moment.event.view;
-    let index = moment.event.index;
+    let view = proposal.event.view;
+    let index = proposal.event.index;
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {
         let effect = Delivery::Delay(Nanos(rng.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
@@ -68,7 +68,7 @@ fn interrupt(rng: &mut Sampler, scenario: &mut Scenario, moment: &TriggerPoint) 
     delay_messages(MessageKind::Accept, view);
     delay_messages(MessageKind::Accepted, view);
     let trigger = Trigger {
-        who: NodeSelector::Node(moment.event.node),
+        selector: NodeSelector::Node(proposal.event.node),
         event: EventKind::Proposes,
         index: index.map(|index| index.0),
         view,

@@ -1,4 +1,4 @@
-//! Shortens the periods that last half a minute or more, so that they end within a run.
+//! Shortens the timeouts and retention periods that default to half a minute or more, so that they expire within a run.
 
 use super::{combinations::add, sampler::Sampler};
 use crate::choice::round_to_two_digits;
@@ -22,7 +22,8 @@ pub(super) fn shorten_durations(rng: &mut Sampler, Scenario { cluster, workload,
         shorten(&mut durations.local_rights, 10);
     }
     if workload.etcd.clients > 0 {
-        // Longer than a round trip of any client, which a stream may need for each step of its progress.
+        // The minimum exceeds the round trip of any client, because a healthy stream may need a round trip for each
+        // step of its progress.
         shorten(&mut cluster.gateway_limits.stall_timeout, 200);
         shorten(&mut cluster.gateway_limits.wait_timeout, 20);
         match rng.range(0, 9) {

@@ -28,7 +28,7 @@ pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
     let mut duration = rng.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
     if rng.coin() && scenario.cluster.nodes > 1 {
         lease_attack(rng, scenario, worst_ppm);
-        // The attack is most dangerous if the lease ends just when the election timers of the other members fire.
+        // The attack is most dangerous if the lease expires just when the election timers of the other members fire.
         if rng.coin() {
             duration = round_to_two_digits(rng.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
@@ -45,7 +45,7 @@ pub(super) fn lease(rng: &mut Sampler, scenario: &mut Scenario) {
 
 /// An attack on the lease. Each new leader gets a slow clock while all others run fast, and is later cut off. Clients
 /// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the
-/// leader's peers restart at the moment of the cut, and forget the leases they granted. Meanwhile a member that lost
+/// leader's peers restart when the partition begins, and forget the leases they granted. Meanwhile a member that lost
 /// contact with the leader earlier is waiting for the votes of those peers.
 fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
@@ -55,10 +55,11 @@ fn lease_attack(rng: &mut Sampler, scenario: &mut Scenario, worst_ppm: i32) {
     let splits_clients = cluster.clients > 1 || rng.coin();
     for leader in &nodes {
         let mut add_line = |delay: u64, action: Action| {
-            let who = NodeSelector::Node(*leader);
+            let selector = NodeSelector::Node(*leader);
             let event = EventKind::Leads;
             let delay = Nanos(delay);
-            let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
+            let trigger =
+                Trigger { selector, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
         add_line(0, Skew { node: Target::It, ppm: Ppm(-worst_ppm) }.into());
@@ -147,6 +148,7 @@ impl RandomFaults<'_> {
     }
 }
 
+/// Adds random faults of the enabled `kinds` to the scenario's plan.
 pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
     let mut random = RandomFaults { rng, kinds, scenario, lines: Vec::new() };
@@ -182,7 +184,8 @@ pub(super) fn plan(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenari
     }
 }
 
-/// One of about `count` occurrences of a frequent event. The first ones belong to the bootstrap.
+/// Picks one of about `count` occurrences of a frequent event. The first occurrences are rarely picked, because they
+/// belong to the bootstrap.
 fn nth_event(rng: &mut Sampler, count: u64) -> u32 {
     (if rng.one_in(6) { rng.log_uniform(1, count * 4) } else { rng.range(count / 5, count) }) as u32
 }
@@ -199,7 +202,7 @@ fn crash_mid_step(rng: &mut Sampler, run: Nanos) -> Line {
         _ => rng.pick(&EventKind::NAMES).0,
     };
     let trigger = Trigger {
-        who: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
+        selector: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event,
         index: None,
         view: None,
@@ -215,10 +218,10 @@ fn crash_mid_step(rng: &mut Sampler, run: Nanos) -> Line {
     }
 }
 
-/// A power loss during a disk operation. Only at such a moment can writes be lost or torn.
+/// A power loss during a disk operation. Only at such a time can writes be lost or torn.
 fn power_loss_mid_write(rng: &mut Sampler, scenario: &Scenario) -> Line {
     let trigger = Trigger {
-        who: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
+        selector: if rng.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event: EventKind::Writes,
         index: None,
         view: None,
@@ -238,7 +241,7 @@ fn power_loss_mid_write(rng: &mut Sampler, scenario: &Scenario) -> Line {
 fn power_loss_mid_snapshot(rng: &mut Sampler, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
     let trigger = Trigger {
-        who: NodeSelector::Any,
+        selector: NodeSelector::Any,
         event: *rng.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]),
         index: None,
         view: None,
@@ -262,7 +265,7 @@ pub(super) fn interrupted_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
     for _ in 0..rng.range(2, 8) {
         nth += rng.log_uniform(1, 32) as u32;
         let trigger = Trigger {
-            who: NodeSelector::Leader,
+            selector: NodeSelector::Leader,
             event: EventKind::Sends(MessageKind::Accept),
             index: None,
             view: None,
@@ -368,8 +371,8 @@ pub(super) fn restore_old_disk_copy(rng: &mut Sampler, scenario: &mut Scenario) 
     add_line(at + Nanos::millis(60).0 + gap(rng), RestoreDisk { node: target }.into());
 }
 
-/// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
-/// then continues, to see whether a member serves wrong data.
+/// Adds more corruption than the protocol promises to survive, on any member. The corruption is detected soon after.
+/// The run then continues, to see whether a member serves wrong data.
 pub(super) fn exceed_fault_budget(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.disk.has_unlimited_damage = true;
     scenario.liveness = Liveness::Off;
@@ -425,8 +428,8 @@ pub(super) fn late_replies(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Sometimes corrupts a whole log file shortly before its node restarts. If the damage makes the file unreadable, the
-/// file may become readable again later.
+/// Sometimes corrupts a whole log file shortly before its node restarts. If the corruption makes the file unreadable,
+/// the file may become readable again later.
 pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     if !rng.one_in(8) {
         return;
@@ -434,21 +437,21 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     let node = Target::Node(NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(rng.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
-    let damage = *rng.pick(&[
+    let corruption = *rng.pick(&[
         Corruption::Whole,
         Corruption::Zero,
         Corruption::Unreadable,
         Corruption::Misdirected,
         Corruption::Older,
     ]);
-    let rot = Rot { node, part: BitRotPart::Segment, index: None, damage }.into();
+    let rot = Rot { node, part: BitRotPart::Segment, index: None, damage: corruption }.into();
     let downtime = Some(Nanos(rng.log_uniform_nanos(Nanos::millis(2).0, Nanos::millis(200).0)));
     for (at, action) in
         [(at, rot), (crash_at, Crash { node, power: Power(rng.coin()), restart_after: downtime }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    if damage == Corruption::Unreadable && rng.coin() {
+    if corruption == Corruption::Unreadable && rng.coin() {
         let at = Time(rng.uniform_nanos(crash_at.0.min(scenario.run.0), scenario.run.0));
         for action in
             [MakeReadable { node }.into(), Crash { node, power: Power(rng.coin()), restart_after: downtime }.into()]
@@ -458,7 +461,8 @@ pub(super) fn corrupt_segment(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Corrupts parts of a node's disk. The scrubber finds the damage, or the start after a crash that follows soon.
+/// Corrupts parts of a node's disk. The corruption is found by the scrubber, or by recovery after a crash that follows
+/// soon.
 fn rot(rng: &mut Sampler, scenario: &mut Scenario) {
     use BitRotPart::{Body, Identity, Slot, Snapshot};
     use Corruption::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
@@ -467,9 +471,9 @@ fn rot(rng: &mut Sampler, scenario: &mut Scenario) {
     let crash_at = at + Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(50).0));
     for _ in 0..rng.log_uniform(1, 6) {
         let part = *rng.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
-        let damage = *rng.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
+        let corruption = *rng.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
         let index = if matches!(part, Body | Slot) && rng.coin() { Some(Index(rng.log_uniform(1, 64))) } else { None };
-        let action = Rot { node, part, index, damage }.into();
+        let action = Rot { node, part, index, damage: corruption }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
     if scenario.cluster.options.scrub_pause != Nanos::ZERO && rng.coin() {

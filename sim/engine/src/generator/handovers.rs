@@ -69,7 +69,7 @@ fn corrupted_successor(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// The disks of some members accept no writes, so that proposals cannot be chosen. These members still answer
+/// The disks of some members accept no writes, so that proposals cannot be chosen. These members still respond to
 /// heartbeats, and the leader is asked to hand over.
 fn blocked_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
@@ -120,7 +120,7 @@ fn unreachable_old_leaders(rng: &mut Sampler, scenario: &mut Scenario) {
         };
         let delay = if rng.coin() { Nanos::ZERO } else { Nanos(rng.log_uniform_nanos(10_000, Nanos::millis(8).0)) };
         let trigger = Trigger {
-            who: NodeSelector::Node(*leader),
+            selector: NodeSelector::Node(*leader),
             event: EventKind::Sends(MessageKind::Transfer),
             index: None,
             view: None,
@@ -150,7 +150,7 @@ mod tests {
             &[(CoveragePoint::TransferToIncomplete, 4), (CoveragePoint::TransferToStateless, 4)],
         );
         check_coverage_points(blocked_quorum, &[(CoveragePoint::TransferWithoutQuorum, 12)]);
-        // The situation needs a leader lease, which only one seed in seven has.
+        // The coverage point needs a leader lease, which only one seed in seven has.
         check_coverage_points_in(500, unreachable_old_leaders, &[(CoveragePoint::TransferFromUnreachableLeader, 4)]);
     }
 }

@@ -10,8 +10,8 @@ use iosdb_core::journal::segment_bytes_min;
 /// Estimated bytes per millisecond that locks and bank transfers add to the store's history of changes. Most runs add
 /// less.
 const HISTORY_BYTES_PER_MS: u64 = 16;
-/// The usual length, in election timeouts, of the calm stretch: the time without faults that ends the liveness phase.
-/// Locks add to the history during that time too.
+/// The usual length, in election timeouts, of the period without faults at the end of the liveness phase. Locks add to
+/// the history during that time too.
 const CALM_TIMEOUTS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
@@ -43,8 +43,8 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 /// The bytes that an etcd call adds to the history, on average.
 const ETCD_CALL_BYTES: u64 = 100;
 
-/// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written
-/// before the log is full, or the leader refuses all requests until the snapshot is done.
+/// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written before the
+/// log is full, or the leader rejects all requests until the snapshot is done.
 ///
 /// A snapshot holds the keys and the history of changes. That history grows with the workload's operations, and with
 /// the writes of lock, bank, random and etcd clients. Its size depends on the history limit and on the length of the
@@ -73,7 +73,7 @@ mod tests {
     };
 
     /// Numeric settings that the tables of limits do not list: their boundary values depend on other settings, or the
-    /// generator already draws them.
+    /// generator already produces them.
     const UNLISTED_KEYS: &[&str] = &[
         "nodes",
         "spares",

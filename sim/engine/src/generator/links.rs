@@ -8,7 +8,7 @@ use crate::scenario::{
 };
 use iosdb_core::{Nanos, NodeId, Time};
 
-/// Draws a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
+/// Generates a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
 /// phase of a run, which heals only the links among the scenario's stable members. Any other partition is temporary,
 /// and with probability 1/4 it occurs several times.
 pub(crate) fn partition(rng: &mut Sampler, nodes: u8, duration: Nanos) -> Action {
@@ -56,10 +56,11 @@ fn links_outside_ring(rng: &mut Sampler, endpoints: &[Endpoint]) -> Vec<(Endpoin
     let is_chain = rng.one_in(3);
     let oneway = rng.one_in(3);
     let last = endpoints.len() - 1;
-    let is_next = |one: usize, other: usize| one + 1 == other || !is_chain && (one, other) == (last, 0);
-    let in_ring = |one: usize, other: usize| is_next(one, other) || !oneway && is_next(other, one);
+    let is_next =
+        |sender: usize, receiver: usize| sender + 1 == receiver || !is_chain && (sender, receiver) == (last, 0);
+    let in_ring = |sender: usize, receiver: usize| is_next(sender, receiver) || !oneway && is_next(receiver, sender);
     pairs(endpoints)
-        .filter(|((one, _), (other, _))| !in_ring(*one, *other))
+        .filter(|((sender, _), (receiver, _))| !in_ring(*sender, *receiver))
         .map(|((_, from), (_, to))| (from, to))
         .collect()
 }
@@ -101,7 +102,7 @@ pub(crate) fn clog(rng: &mut Sampler, cluster: &Cluster, duration: Nanos) -> Act
     Clog { links, fault_duration }.into()
 }
 
-/// Draws the scenario's message order: either one slow link, or random message priorities. Returns the actions that
+/// Generates the scenario's message order: either one slow link, or random message priorities. Returns the actions that
 /// change those priorities during the run, each with its time.
 pub(crate) fn order(rng: &mut Sampler, scenario: &mut Scenario) -> Vec<(Time, Action)> {
     let nodes = u64::from(scenario.cluster.nodes);
@@ -109,12 +110,13 @@ pub(crate) fn order(rng: &mut Sampler, scenario: &mut Scenario) -> Vec<(Time, Ac
     if rng.one_in(3) {
         let from = rng.range(0, nodes - 1);
         let to = (from + rng.range(1, nodes - 1)) % nodes;
-        let by = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, timeout));
-        scenario.order = Order::SlowLink { from: NodeId(from as u8), to: NodeId(to as u8), by };
+        let delay = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, timeout));
+        scenario.order = Order::SlowLink { from: NodeId(from as u8), to: NodeId(to as u8), delay };
         return Vec::new();
     }
-    let by = if rng.coin() { RankedBy::Links } else { RankedBy::Nodes };
-    scenario.order = Order::Priorities { by, step: Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, timeout / 3)) };
+    let ranked_by = if rng.coin() { RankedBy::Links } else { RankedBy::Nodes };
+    scenario.order =
+        Order::Priorities { ranked_by, step: Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, timeout / 3)) };
     (0..rng.range(0, 4)).map(|_| (Time(rng.uniform_nanos(0, scenario.run.0 * 9 / 10)), Rerank {}.into())).collect()
 }
 

@@ -1,7 +1,7 @@
-//! The profile `long`: an hour in the life of a cluster with the shipped timeouts.
+//! The profile `long`: an hour of simulated time in a cluster with the default timeouts.
 //!
-//! Clients work in five bursts. The quiet period after each outlasts sessions, tokens and the retention of history.
-//! `n0` is never restarted, so that a leak adds up there.
+//! Clients work in five bursts. The quiet period after each burst is longer than the lifetimes of sessions and tokens,
+//! and than the retention of history. `n0` is never restarted, so that any memory leak accumulates there.
 
 use super::{
     cluster::{clocks, workload},
@@ -96,21 +96,22 @@ fn short_fault(rng: &mut Sampler, cluster: &Cluster) -> Action {
     }
 }
 
-/// Some lifetimes end only after a particular fault.
+/// Adds the faults without which some timeouts would never expire.
 fn outlast_lifetimes(rng: &mut Sampler, scenario: &mut Scenario) {
     let in_a_burst =
         |rng: &mut Sampler| PERIOD.0 * rng.range(1, BURSTS - 1) + rng.uniform_nanos(BURST.0 / 4, BURST.0 / 2);
-    // The session of a dead client.
+    // A client crashes, so that its session expires.
     add(scenario, in_a_burst(rng), CrashClient { client: ClientId(CLIENTS - 1) });
-    // A watch stream that nobody reads.
+    // A client stops reading its watch stream, so that the stream times out.
     let fault_duration = Some(scenario.cluster.gateway_limits.stall_timeout + BURST.times(2)).into();
     add(scenario, in_a_burst(rng), PauseClient { client: ClientId(ETCD_CLIENTS - 1), fault_duration });
-    // The snapshot for a backup, which a member with a full disk keeps in memory.
+    // A member with a full disk keeps the snapshot for a backup in memory, and must free it later.
     let at = in_a_burst(rng);
     let node = Target::Node(NodeId(0));
     add(scenario, at, FillDisk { node, blocked: Blocked(true), fault_duration: Some(Nanos::secs(2)).into() });
     add(scenario, at + Nanos::millis(1).0, Inspect { node });
-    // The rights that members without a leader trust. The longer outage begins while requests are in progress.
+    // All members lose their leader for longer than they trust their local copy of the permissions. The longer of the
+    // two outages begins while requests are in progress.
     let outage = if rng.one_in(4) { PERIOD } else { scenario.cluster.options.durations.local_rights + BURST };
     let alone = scenario.cluster.members().into_iter().map(|id| vec![Endpoint::Node(id)]).collect();
     let partition = Partition { sides: Sides::new(alone, false), fault_duration: Some(outage).into() };

@@ -54,7 +54,7 @@ pub(super) fn lower_limits(rng: &mut Sampler, scenario: &mut Scenario) {
             Cost::SessionExpiry => cluster.session_ttl.max(session_ttl) <= Nanos::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
             Cost::ShortReplies => has_short_replies,
-            Cost::RefusedCalls => operations <= FEW_OPERATIONS_MAX,
+            Cost::RejectedCalls => operations <= FEW_OPERATIONS_MAX,
             Cost::Sessions => configurations.iter().all(|configuration| configuration.window() >= NARROW_WINDOW_MAX),
             Cost::Segments => scenario.client_network.queue == Scenario::default().client_network.queue,
         };
@@ -79,7 +79,8 @@ pub(super) fn lower_limits(rng: &mut Sampler, scenario: &mut Scenario) {
     add_faults_that_reach_limits(rng, scenario);
 }
 
-/// The sessions that all gateways may keep alive if `sessions_max` is 1. Each has a second one for urgent requests.
+/// The number of sessions that all gateways together may keep alive if `sessions_max` is 1. Each gateway has a second
+/// session for urgent requests.
 fn gateway_sessions(Scenario { cluster, workload, .. }: &Scenario) -> u64 {
     if workload.etcd.clients == 0 { 0 } else { 2 * u64::from(cluster.nodes) }
 }
@@ -143,7 +144,7 @@ fn add_faults_that_reach_limits(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Clients crash until their old sessions take the room of other clients and of the gateways.
+/// Clients crash until their abandoned sessions fill the session table, and keep out other clients and the gateways.
 fn abandon_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
     let first = rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2);
     let count = gateway_sessions(scenario);
@@ -162,7 +163,7 @@ fn abandon_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Clients close their sessions, while others hold offers that are older.
+/// Clients close their sessions, while other clients still hold older offers for a session.
 fn close_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
     for nth in 0..4 {
         let at = rng.uniform_nanos(scenario.run.0 / 8, scenario.run.0 * 3 / 4);
@@ -171,7 +172,7 @@ fn close_sessions(rng: &mut Sampler, scenario: &mut Scenario) {
 }
 
 /// A minority is cut off, and falls behind. Then one of two things happens:
-/// - The partition heals in one direction first, so the minority hears of new entries before it can ask for old ones.
+/// - The partition heals in one direction first, so the minority hears of new entries before it can fetch old ones.
 /// - The partition heals while the leader is paused, so a member of the minority may become a candidate.
 fn lagging_minority(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
@@ -234,7 +235,7 @@ fn remove_snapshots(options: &mut Options) {
 }
 
 /// Changes the workload so that only random requests, random etcd calls and locks reach the limits of the store. Only
-/// they tolerate shortened replies and refusals. Every other operation writes one short value.
+/// they tolerate shortened replies and rejections. Every other operation writes one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 || workload.random_clients > 0 {

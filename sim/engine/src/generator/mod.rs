@@ -1,8 +1,8 @@
 //! `generate(seed) -> Scenario`: random scenarios, by swarm testing (Groce et al. 2012).
 //!
-//! Each seed switches a random share of the kinds of faults off, so that some runs see many faults of a single
-//! kind and others see many kinds together. Fault rates are drawn log-uniformly. Sizes and options favour tiny
-//! limits (a window of 1, batches of 1, segments of a few KiB), because those tend to expose bookkeeping bugs.
+//! Each seed switches a random share of the kinds of faults off, so that some runs see many faults of a single kind and
+//! others see many kinds together. Fault rates are sampled log-uniformly. Sizes and options favour tiny limits (a
+//! window of 1, batches of 1, segments of a few KiB), because those tend to expose bookkeeping bugs.
 //!
 //! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` reproduces a scenario only within one
 //! git commit, whereas a scenario *file* does not depend on the generator.
@@ -71,19 +71,20 @@ const SLOW_ONE_IN: u64 = 80;
 /// One seed out of this many of the profiles `protocol` and `service` has roles.
 const ROLES_ONE_IN: u64 = 4;
 
-/// During an election, a client with the shipped backoff causes more events than all members.
+/// A longer backoff for clients. It makes runs cheaper, because during an election a client with the default backoff
+/// causes more events than all members together.
 const SLOW_BACKOFF: Nanos = Nanos::millis(50);
 
 /// The scenario of a seed. It depends on `registry`, because some faults are aimed at the events of a dry run.
 pub fn generate(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     let profile = profile.of_seed(seed);
     let mut scenario = without_roles(registry, profile, seed);
-    let roles_draw = &mut Sampler::substream(seed, Substream::Roles);
+    let roles_rng = &mut Sampler::substream(seed, Substream::Roles);
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service;
-    if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
-        roles::add_roles(roles_draw, &mut scenario);
-        if profile == Profile::Sites || roles_draw.coin() {
-            zones::lose_zone(roles_draw, &mut scenario);
+    if (profile == Profile::Sites || is_ordinary && roles_rng.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
+        roles::add_roles(roles_rng, &mut scenario);
+        if profile == Profile::Sites || roles_rng.coin() {
+            zones::lose_zone(roles_rng, &mut scenario);
         }
     }
     debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
@@ -138,7 +139,8 @@ fn without_roles(registry: &Registry, profile: Profile, seed: u64) -> Scenario {
     }
 }
 
-/// The profile `sites`, before it gets its roles. The best role must lead only after a calm stretch, so many have one.
+/// The profile `sites`, before it gets its roles. A third of its scenarios end with a calm stretch, because only then
+/// does an oracle require that a member with the best role leads.
 fn sites(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let is_service = rng.one_in(profile::SERVICE_ONE_IN);
     let service = is_service.then(|| swarm_or_overload(registry, rng, seed, false)).filter(roles::allows_roles);
@@ -146,14 +148,15 @@ fn sites(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && rng.one_in(3), ..scenario }
 }
 
-/// A calm stretch ends a run with timed failovers and a long period without faults.
+/// Whether the scenario may have a calm stretch, which ends a run with timed failovers and a long period without
+/// faults.
 fn allows_calm_stretch(scenario: &Scenario) -> bool {
     scenario.liveness != Liveness::Off
         // After a load, the time to make progress depends on the backlog, not on election timeouts.
         && !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
         // A denied write would be mistaken for the end of a failover.
         && !scenario.workload.users
-        // The times of failovers are those of clients that reach every member.
+        // Failovers are timed only with clients that can reach every member.
         && scenario.cluster.reach == Reach::All
 }
 
@@ -163,12 +166,12 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
     let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
     let mut scenario = if is_overloaded { overloaded(rng, seed) } else { swarm(registry, rng, seed) };
-    let limits_draw = &mut Sampler::substream(seed, Substream::LoweredLimits);
+    let limits_rng = &mut Sampler::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
-        // Boundary values and targeted faults have changed some.
+        // Restore the default settings, because boundary values and targeted faults have changed some of them.
         scenario.cluster = scenario.cluster.with_default_settings();
-    } else if !is_overloaded && limits_draw.one_in(3) {
-        lowered_limits::lower_limits(limits_draw, &mut scenario);
+    } else if !is_overloaded && limits_rng.one_in(3) {
+        lowered_limits::lower_limits(limits_rng, &mut scenario);
     }
     if has_load && !is_overloaded {
         add_burst(&mut substream, &mut scenario);
@@ -184,11 +187,12 @@ fn swarm_or_overload(registry: &Registry, rng: &mut Sampler, seed: u64, needs_lo
     if !is_overloaded {
         durations::stall_stream(rng, &mut scenario);
     }
-    // The bounds under load are computed from one set of options.
+    // The oracles compute their bounds under load from one set of options, so the members' options must not differ.
     scenario.cluster.is_varied = !has_load && !has_default_settings(seed) && is_varied(seed);
     scenario
 }
 
+/// Whether the members of this seed differ in their local options.
 fn is_varied(seed: u64) -> bool {
     Sampler::substream(seed, Substream::VariedOptions).one_in(4)
 }
@@ -197,8 +201,8 @@ fn has_default_settings(seed: u64) -> bool {
     Sampler::substream(seed, Substream::DefaultSettings).one_in(DEFAULT_SETTINGS_ONE_IN)
 }
 
-/// Puts the clients behind a balancer or a forwarded port. The member behind the port must get to hear the leader,
-/// which is certain only if all members heal.
+/// Sometimes puts the clients behind a load balancer or a forwarded port. The single member behind a port must
+/// eventually hear from the leader, which is certain only if all members heal.
 fn limit_reach(rng: &mut Sampler, scenario: &mut Scenario) {
     let heals_all = scenario.stable_members().len() == usize::from(scenario.cluster.nodes);
     let cluster = &mut scenario.cluster;
@@ -251,6 +255,7 @@ pub(crate) struct FaultKinds {
     pub queues: bool,
 }
 
+/// A scenario with random settings and clients, and with a random subset of the kinds of faults.
 fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let calm = rng.one_in(16);
     let has_lease = generates_lease(rng, seed) && !has_default_settings(seed);
@@ -258,7 +263,7 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let mut cluster = cluster(rng, seed);
     if has_default_settings(seed) {
         cluster = cluster.with_default_settings();
-        // Each start scans segments of the shipped size, which triples the cost of a run.
+        // Only a few seeds use segments of the default size. Each start scans them, which triples the cost of a run.
         if rng.one_in(4) {
             cluster.options.journal = Default::default();
         }
@@ -274,10 +279,10 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     limits::set_boundary_values(&mut Sampler::substream(seed, Substream::Limits), &mut scenario);
     clients::add_clients(seed, calm, &mut scenario);
     let cluster = &mut scenario.cluster;
-    let upgrade_draw = &mut Sampler::substream(seed, Substream::Upgrades);
-    cluster.upgrades = upgrade_draw.one_in(8);
-    cluster.wall_clocks = !upgrade_draw.one_in(4);
-    cluster.capacities = upgrade_draw.coin();
+    let upgrade_rng = &mut Sampler::substream(seed, Substream::Upgrades);
+    cluster.upgrades = upgrade_rng.one_in(8);
+    cluster.wall_clocks = !upgrade_rng.one_in(4);
+    cluster.capacities = upgrade_rng.coin();
     if rng.coin() {
         cluster.client_backoff = SLOW_BACKOFF;
     }
@@ -285,12 +290,12 @@ fn swarm(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     scenario
 }
 
-/// Leader leases are not among the shipped modes.
+/// Decides whether the cluster has leader leases. They are off by default, so a seed with the default modes has none.
 fn generates_lease(rng: &mut Sampler, seed: u64) -> bool {
     rng.coin() && !has_default_modes(seed)
 }
 
-/// Draws the properties of links, disks and clocks.
+/// Generates the properties of links, disks and clocks.
 fn generate_machines(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
     scenario.network = links(rng, timeout, kinds.links);
@@ -336,42 +341,42 @@ fn add_faults(registry: &Registry, rng: &mut Sampler, kinds: &FaultKinds, scenar
     }
 }
 
-/// In how many of eight seeds a kind of fault is on. With many kinds at once, a cluster hardly ever has a leader, and
-/// most of its faults hit nothing.
+/// The probabilities, in eighths, with which kinds of faults are enabled. They are kept low, because with many kinds at
+/// once a cluster hardly ever has a leader, and most faults have no effect.
 #[derive(Clone, Copy)]
 struct Eighths {
     /// Crashes, power losses and partitions.
     main: u64,
     /// Faults that are aimed at the protocol or the journal, and changes of the configuration.
-    aimed: u64,
+    targeted: u64,
     other: u64,
 }
 
 impl Eighths {
-    const NONE: Self = Self { main: 0, aimed: 0, other: 0 };
-    const SERVICE: Self = Self { main: 6, aimed: 3, other: 3 };
-    const PROTOCOL: Self = Self { main: 6, aimed: 2, other: 1 };
+    const NONE: Self = Self { main: 0, targeted: 0, other: 0 };
+    const SERVICE: Self = Self { main: 6, targeted: 3, other: 3 };
+    const PROTOCOL: Self = Self { main: 6, targeted: 2, other: 1 };
 }
 
-fn fault_kinds(rng: &mut Sampler, Eighths { main, aimed, other }: Eighths, lease: bool) -> FaultKinds {
+fn fault_kinds(rng: &mut Sampler, Eighths { main, targeted, other }: Eighths, lease: bool) -> FaultKinds {
     let mut is_on = |eighths| rng.range(1, 8) <= eighths;
     FaultKinds {
         calm: main == 0,
         lease,
-        links: is_on(aimed),
+        links: is_on(targeted),
         client_links: is_on(other),
         partitions: is_on(main),
-        interrupted_leaders: is_on(aimed),
+        interrupted_leaders: is_on(targeted),
         processes: is_on(main),
         power: is_on(main),
-        crash_mid_step: is_on(aimed),
+        crash_mid_step: is_on(targeted),
         pauses: is_on(other),
         disks: is_on(other),
         disk_errors: is_on(other) && is_on(4),
         full_disks: is_on(other) && is_on(4),
-        rot: is_on(aimed),
+        rot: is_on(targeted),
         data_loss: is_on(other * 3),
-        changes: is_on(aimed + other + 1),
+        changes: is_on(targeted + other + 1),
         clocks: is_on(other),
         slow: is_on(other),
         clients: is_on(other),
@@ -382,16 +387,16 @@ fn fault_kinds(rng: &mut Sampler, Eighths { main, aimed, other }: Eighths, lease
     }
 }
 
-/// Faults in which a disk loses far more than a record. Each kind is drawn from a separate sequence.
+/// Faults in which a disk loses far more than a record. Each kind uses a separate random sequence.
 fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
     lying_disk(&mut Sampler::substream(seed, Substream::LyingDisk), scenario);
     restore_old_disk_copy(&mut Sampler::substream(seed, Substream::OldDiskCopy), scenario);
     corrupt_segment(&mut Sampler::substream(seed, Substream::CorruptSegment), scenario);
 }
 
-/// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults are
-/// added after the others, because some of them exclude other faults.
-fn targeted_faults(registry: &Registry, rare_draw: &mut Sampler, seed: u64, scenario: &mut Scenario) {
+/// Adds groups of faults that together produce a specific state. Each kind uses a separate random sequence. The rare
+/// faults are added after the others, because some of them exclude other faults.
+fn targeted_faults(registry: &Registry, rare_rng: &mut Sampler, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
         (Substream::Repairs, 12, &repairs as &dyn Fn(&mut Sampler, &mut Scenario)),
         (Substream::Handovers, 8, &handovers),
@@ -406,8 +411,8 @@ fn targeted_faults(registry: &Registry, rare_draw: &mut Sampler, seed: u64, scen
             add_faults(&mut rng, scenario);
         }
     }
-    if rare_draw.one_in(8) {
-        add_rare_fault(rare_draw, scenario);
+    if rare_rng.one_in(8) {
+        add_rare_fault(rare_rng, scenario);
     }
     // `spared_core` removes the faults that would reach the stable members (those that must keep working), so it comes
     // last.
@@ -418,7 +423,7 @@ fn targeted_faults(registry: &Registry, rare_draw: &mut Sampler, seed: u64, scen
 }
 
 /// Plans changes of the configuration, or a combination of changes, transfers and repairs that overlap in time, or
-/// neither. Changes are drawn last, because they must be compatible with the rest of the scenario.
+/// neither. Changes are generated last, because they must be compatible with the rest of the scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut rng = Sampler::substream(seed, Substream::Changes);
     if rng.range(1, 16) <= 9 {
@@ -448,9 +453,9 @@ fn corrupt_messages(rng: &mut Sampler, kinds: &FaultKinds, scenario: &mut Scenar
     }
 }
 
-/// Extends client timeouts. A client that retries before an answer can reach it makes no progress, even in a healthy
+/// Extends client timeouts. A client that retries before a reply can reach it makes no progress, even in a healthy
 /// cluster. So the retry timeout must be at least twice the worst-case duration of an attempt, which consists of the
-/// request, a replication round with a few syncs, and the answer. If the replication window is small, the clients wait
+/// request, a replication round with a few syncs, and the reply. If the replication window is small, the clients wait
 /// for each other. So the operation deadline and the session TTL must be long enough for every client to be served,
 /// including one keep-alive per operation.
 fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
@@ -489,8 +494,9 @@ pub(super) mod tests {
         without_unregistered(registry, generate(registry, profile, seed))
     }
 
-    /// A scenario to which a test adds faults. Some faults bring reads whose clients expect whole replies. So the
-    /// generator shortens replies only after it has added all faults, and this function takes that back.
+    /// A scenario to which a test adds faults, with the default limits for the size of replies. Some faults add reads
+    /// whose clients expect whole replies, so the generator lowers those limits only after it has added all faults. A
+    /// test that adds more faults must therefore reset the limits.
     pub(super) fn with_whole_replies(seed: u64) -> Scenario {
         let registry = &Registry::default();
         let generated = without_unregistered(registry, without_roles(registry, Profile::Service, seed));
@@ -502,7 +508,7 @@ pub(super) mod tests {
         scenario
     }
 
-    /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
+    /// Adds faults to a range of seeds, runs them, and checks how many runs reach each coverage point.
     pub(super) fn check_coverage_points(
         add_faults: fn(&mut Sampler, &mut Scenario),
         expected: &[(CoveragePoint, u64)],
@@ -528,9 +534,9 @@ pub(super) mod tests {
             assert_eq!(outcome.violation, None, "{scenario}");
             reached.add(&outcome.coverage);
         }
-        for (mark, runs_min) in expected {
-            let runs = reached.iter().find(|(name, _)| name == mark.name()).map_or(0, |(_, runs)| runs);
-            assert!(runs >= *runs_min, "{} in {runs} runs", mark.name());
+        for (point, runs_min) in expected {
+            let runs = reached.iter().find(|(name, _)| name == point.name()).map_or(0, |(_, runs)| runs);
+            assert!(runs >= *runs_min, "{} in {runs} runs", point.name());
         }
     }
 
@@ -557,10 +563,10 @@ pub(super) mod tests {
     }
 
     fn check_default_modes(seeds: u64) {
-        let shipped = (0..seeds)
+        let with_default_modes = (0..seeds)
             .filter(|seed| generate(&Registry::default(), Profile::Mixed, *seed).cluster.has_default_modes())
             .count();
-        assert!(2 * shipped as u64 > seeds, "{shipped} of {seeds}");
+        assert!(2 * with_default_modes as u64 > seeds, "{with_default_modes} of {seeds}");
     }
 
     fn check_generated(seeds: u64) {
@@ -625,7 +631,7 @@ pub(super) mod tests {
     }
 
     /// Settings and actions that must appear in the scenarios of a range of seeds.
-    const WORDS: &[&str] = &[
+    const EXPECTED_FRAGMENTS: &[&str] = &[
         "quorum=non-strict-majority",
         "quorum=all-in",
         "quorum=one-in",
@@ -752,7 +758,7 @@ pub(super) mod tests {
             assert!(scenarios.iter().any(|scenario| scenario.cluster.nodes == nodes), "{nodes} nodes");
         }
         let text: String = scenarios.iter().map(Scenario::to_string).collect();
-        let missing: Vec<_> = WORDS.iter().filter(|word| !text.contains(**word)).collect();
+        let missing: Vec<_> = EXPECTED_FRAGMENTS.iter().filter(|fragment| !text.contains(**fragment)).collect();
         assert!(missing.is_empty(), "{missing:?} appear in no scenario of 500");
         let calm = scenarios.iter().filter(|scenario| scenario.plan.is_empty()).count();
         assert!(calm > 0, "some seeds have no plan at all");

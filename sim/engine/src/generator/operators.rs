@@ -1,5 +1,5 @@
-//! What operators do to a cluster, by design or by mistake. Each part is drawn for any kind of scenario, and
-//! independently of the other parts.
+//! Generates the actions of operators, both intended ones and mistakes. Each action is generated for any kind of
+//! scenario, and independently of the other actions.
 
 use super::{
     combinations::add,
@@ -50,11 +50,12 @@ fn lose_disk(rng: &mut Sampler, scenario: &mut Scenario) {
     let configurations = scenario.configurations().expect("the changes are valid");
     let mut expendable = scenario.cluster.initial_members();
     expendable.retain(|id| {
-        let has_quorums_without = |it: &iosdb_core::QuorumSystem| {
-            it.has_phase1_quorum(it.members().without(*id)) && it.has_phase2_quorum(it.members().without(*id))
+        let has_quorums_without = |quorums: &iosdb_core::QuorumSystem| {
+            quorums.has_phase1_quorum(quorums.members().without(*id))
+                && quorums.has_phase2_quorum(quorums.members().without(*id))
         };
         (stable.len() == usize::from(scenario.cluster.nodes) || !stable.contains(id))
-            && configurations.iter().all(|it| has_quorums_without(it.quorums()))
+            && configurations.iter().all(|configuration| has_quorums_without(configuration.quorums()))
     });
     if expendable.is_empty() {
         return;
@@ -75,12 +76,13 @@ fn set_date(rng: &mut Sampler, scenario: &mut Scenario) {
     let hits_all = rng.coin();
     let nodes =
         members.iter().copied().filter(|_| hits_all || rng.coin()).collect::<NodeSet>().with(*rng.pick(&members));
-    let by = Shift { backward: rng.coin(), by: Nanos::secs(rng.log_uniform(1, 3600)) };
+    let shift = Shift { backward: rng.coin(), distance: Nanos::secs(rng.log_uniform(1, 3600)) };
     let fault_duration = Some(Nanos(rng.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
-    add(scenario, at, SetDate { by, nodes, fault_duration });
+    add(scenario, at, SetDate { shift, nodes, fault_duration });
 }
 
-/// The log of a restored cluster begins at a high index, so the faults that name an index move with it.
+/// Starts the cluster from a backup. The log of a restored cluster begins at a high index, so the indexes that faults
+/// refer to are shifted by the same amount.
 fn start_from_backup(rng: &mut Sampler, scenario: &mut Scenario) {
     scenario.cluster.restored = true;
     scenario.workload.backup_keys = !rng.one_in(4);

@@ -18,7 +18,7 @@ use crate::scenario::{
 };
 use iosdb_core::{Nanos, NodeId, Options, QuorumSpec, Time};
 
-/// A steady load has more writes only if its values cannot be larger.
+/// The maximum number of writes in a steady load. It is exceeded only if the values cannot be made any larger.
 const WRITES_MAX: u64 = 250;
 
 /// The sizes and the timeout of one seed.
@@ -31,7 +31,7 @@ struct Scale {
 }
 
 impl Scale {
-    fn draw(rng: &mut Sampler, timeout: Nanos) -> Self {
+    fn generate(rng: &mut Sampler, timeout: Nanos) -> Self {
         let capacity_bytes = rng.log_uniform(48 << 10, 128 << 10);
         Self {
             timeout,
@@ -61,7 +61,7 @@ fn line_at(time: Nanos, action: Action) -> Line {
 pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(rng, seed);
     let timeout = cluster.options.election_timeout;
-    let mut scale = Scale::draw(rng, timeout);
+    let mut scale = Scale::generate(rng, timeout);
     let delay = Nanos(rng.log_uniform_nanos(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
@@ -75,7 +75,8 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
         ..Scenario::default()
     };
     add_clients(seed, true, &mut scenario);
-    // A refused load would overload nothing. Alarms and quotas meet the bursts of `add_burst`.
+    // A load that is rejected would overload nothing, so alarms and quotas are off. They are combined with load only in
+    // the bursts of `add_burst`.
     scenario.workload.alarms = false;
     scenario.cluster.quota_bytes = u64::MAX;
     if scenario.workload.lockers > 0 {
@@ -106,10 +107,11 @@ pub(super) fn overloaded(rng: &mut Sampler, seed: u64) -> Scenario {
     scenario
 }
 
-/// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
+/// A cluster with any replication mode, whose window, queues, log and timeouts are large enough for the load.
 fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
-    let drawn = cluster(rng, seed);
-    let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = drawn.options;
+    let generated = cluster(rng, seed);
+    let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } =
+        generated.options;
     let mut cluster = Cluster {
         nodes: *rng.pick(&[3, 3, 3, 4, 5]),
         window: rng.log_uniform(8, 64),
@@ -123,7 +125,7 @@ fn cluster_for_overload(rng: &mut Sampler, seed: u64) -> Cluster {
         cluster.quorum = QuorumSpec::Fixed(rng.range(2, cluster.nodes.into()) as i64);
     }
     let options = &mut cluster.options;
-    options.elect_at_bootstrap = drawn.options.elect_at_bootstrap;
+    options.elect_at_bootstrap = generated.options.elect_at_bootstrap;
     options.heartbeat = heartbeat;
     options.election_timeout = election_timeout;
     options.explicit_commit = explicit_commit;
@@ -166,9 +168,9 @@ fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &m
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
             // At the reduced rate, a value still gets through within an election timeout.
-            let what = *rng.pick(&[Component::Disk, Component::Links]);
+            let component = *rng.pick(&[Component::Disk, Component::Links]);
             let to = Rate(scale.rate() * rng.range(5, 8) / 10);
-            Throttle { node: rng.fault_target(nodes), what, to, fault_duration: Some(duration).into() }.into()
+            Throttle { node: rng.fault_target(nodes), component, to, fault_duration: Some(duration).into() }.into()
         }
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
             scenario.cluster.spares = 1;
@@ -182,7 +184,7 @@ fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &m
         6 if scenario.cluster.quorum == QuorumSpec::Majority => {
             let to = Rate(scale.rate() / rng.range(4, 10));
             let fault_duration = Some(timeout.times(rng.range(10, 18))).into();
-            Throttle { node: Target::Follower, what: Component::Links, to, fault_duration }.into()
+            Throttle { node: Target::Follower, component: Component::Links, to, fault_duration }.into()
         }
         _ => return,
     };
@@ -191,7 +193,8 @@ fn fault_under_load(rng: &mut Sampler, scale: Scale, midway: Nanos, scenario: &m
 
 fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
     let mut kinds = fault_kinds(rng, super::Eighths::SERVICE, false);
-    // These two last for the whole run, so the overload oracles could not judge it.
+    // These two kinds of faults are rare here. They last for the whole run, so the overload oracles cannot check such a
+    // run.
     kinds.links = rng.one_in(5);
     kinds.order = rng.one_in(8);
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
@@ -205,16 +208,16 @@ fn usual_faults(rng: &mut Sampler, scenario: &mut Scenario) {
 pub(super) fn add_burst(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout;
-    let scale = Scale::draw(rng, timeout);
+    let scale = Scale::generate(rng, timeout);
     let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
     let begin = Nanos(rng.uniform_nanos(run / 10, run * 6 / 10));
-    let what = *rng.pick(&[Component::Disk, Component::Links, Component::Links]);
+    let component = *rng.pick(&[Component::Disk, Component::Links, Component::Links]);
     let duration = Nanos(rng.uniform_nanos(run / 10, run / 2));
     for node in scenario.cluster.members() {
         if !rng.one_in(3) {
             let throttle = Throttle {
                 node: Target::Node(node),
-                what,
+                component,
                 to: Rate(scale.rate()),
                 fault_duration: Some(duration).into(),
             };

@@ -2,9 +2,9 @@
 //!
 //! Most bugs need only a few faults, each at the right point. But faults at random times mostly hit the long waits
 //! between the steps of the protocol, not the steps themselves. Therefore the scenario first runs without a plan. Each
-//! protocol event in that dry run is a *point*. A few points are drawn uniformly, and a fault is planned at each. So
+//! protocol event in that dry run is a *point*. A few points are sampled uniformly, and a fault is planned at each. So
 //! with n points, a fault hits the right one with probability 1/n, as in probabilistic concurrency testing (PCT,
-//! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest drawn point.
+//! Burckhardt et al. 2010). The final run is identical to the dry run up to the earliest sampled point.
 
 use super::{dry_run, sampler::Sampler};
 use crate::{
@@ -33,12 +33,12 @@ pub(super) fn faults_at_points(registry: &Registry, rng: &mut Sampler, scenario:
 
 /// A plan line with a fault at one of the points of `run`.
 fn fault_at_point(rng: &mut Sampler, scenario: &Scenario, run: &[TriggerPoint]) -> Line {
-    let moment = rng.pick(run);
-    let key = |moment: &TriggerPoint| (moment.event.kind, moment.event.node);
-    let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
+    let point = rng.pick(run);
+    let key = |point: &TriggerPoint| (point.event.kind, point.event.node);
+    let nth = run[..=point.number].iter().filter(|other| key(other) == key(point)).count() as u32;
     let trigger = Trigger {
-        who: NodeSelector::Node(moment.event.node),
-        event: moment.event.kind,
+        selector: NodeSelector::Node(point.event.node),
+        event: point.event.kind,
         index: None,
         view: None,
         peer: None,

@@ -15,14 +15,16 @@ use crate::{
 };
 use iosdb_core::Nanos;
 
-/// The messages of a cluster grow with the square of its size. Larger ones are left to the profile `service`.
+/// The maximum cluster size. The number of messages grows with the square of the size, so larger clusters are left to
+/// the profile `service`.
 const NODES_MAX: u8 = 5;
 
 pub(super) fn protocol(registry: &Registry, rng: &mut Sampler, seed: u64) -> Scenario {
     let has_lease = generates_lease(rng, seed);
     let kinds = fault_kinds(rng, Eighths::PROTOCOL, has_lease);
-    let mut cluster =
-        std::iter::repeat_with(|| cluster(rng, seed)).find(|it| it.nodes <= NODES_MAX).expect("the draws never end");
+    let mut cluster = std::iter::repeat_with(|| cluster(rng, seed))
+        .find(|candidate| candidate.nodes <= NODES_MAX)
+        .expect("the draws never end");
     cluster.clients = cluster.clients.min(2);
     cluster.client_retry = Nanos::millis(rng.range(10, 20) * 10);
     cluster.client_backoff = SLOW_BACKOFF;
@@ -39,8 +41,8 @@ pub(super) fn protocol(registry: &Registry, rng: &mut Sampler, seed: u64) -> Sce
     options.snapshot_block = options.snapshot_block.max(1024);
     let run = Nanos::millis(rng.range(8, 12) * 100);
     let ops = rng.range(30, 60);
-    let drawn = workload(rng, &cluster, run, ops);
-    let workload = Workload { keys: drawn.keys.min(4), value: drawn.value.min(16), ..drawn };
+    let generated = workload(rng, &cluster, run, ops);
+    let workload = Workload { keys: generated.keys.min(4), value: generated.value.min(16), ..generated };
     let mut scenario = Scenario { seed, cluster, workload, run, ..Scenario::default() };
     generate_machines(rng, &kinds, &mut scenario);
     scenario.client_network.delay = (Nanos::micros(200), Nanos::millis(1));

@@ -1,11 +1,11 @@
-//! Generates faults that lead to rare situations, which randomly timed faults hardly ever produce:
-//! - a member with an incomplete log that must still answer,
+//! Generates faults that lead to rare states, which randomly timed faults hardly ever produce:
+//! - a member with an incomplete log that must still respond,
 //! - a reply that reaches a later incarnation of its receiver,
 //! - a member that hears of new leaders long after all other members,
 //! - a candidate that comes back late or never,
 //! - clients that never time out.
 //!
-//! These faults are drawn from a separate random sequence and added to the seed's other faults. So a seed that gets
+//! These faults are generated from a separate random sequence and added to the seed's other faults. So a seed that gets
 //! none of these faults has the same scenario as it would have without this module.
 
 use super::{faults::interrupted_leaders, sampler::Sampler};
@@ -37,14 +37,15 @@ pub(super) fn add_rare_fault(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-pub(super) fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
+/// A condition that fires `delay` nanoseconds after the `nth` occurrence of `event` at the selected member.
+pub(super) fn when(selector: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
     let delay = Nanos(delay);
-    Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
+    Condition::Event(Trigger { selector, event, index, view: None, peer: None, nth, before: false, delay })
 }
 
 /// Several times, a member loses its newest journal records and restarts immediately. The id slots (the second copies
 /// of the record headers) are lost too, so the member cannot tell which records are gone. Before the member has
-/// repaired its log, the others need its answer for a read. If the leader fails too, they need that member's promise.
+/// repaired its log, the others need its response for a read. If the leader fails too, they need that member's promise.
 fn unidentified_losses(rng: &mut Sampler, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(rng.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -186,10 +187,10 @@ fn returning_candidate(rng: &mut Sampler, scenario: &mut Scenario) {
     workload.think = (Nanos::ZERO, Nanos(timeout.0 / 20));
 }
 
-/// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
-/// answered. Faults that prevent connections to a member are removed, and clients start after the cluster has been
-/// bootstrapped. Each client also pauses once when the leader starts to confirm a read, and reads no responses
-/// during that pause. This function does nothing in a cluster with leases.
+/// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually get a
+/// response. Faults that prevent connections to a member are removed, and clients start after the cluster has been
+/// bootstrapped. Each client also pauses once when the leader starts to confirm a read, and reads no responses during
+/// that pause. This function does nothing in a cluster with leases.
 pub(super) fn long_timeouts(rng: &mut Sampler, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
@@ -307,7 +308,7 @@ mod tests {
 
     #[test]
     #[ignore = "nightly"]
-    fn clients_with_long_timeouts_are_answered_by_their_first_member() {
+    fn clients_with_long_timeouts_are_served_by_their_first_member() {
         let (scenarios, sum) = run_seeds(long_timeouts);
         assert!(scenarios.iter().filter(|scenario| has_long_timeouts(scenario)).count() > 10);
         assert!(sum.get(Counter::Forwards) > 0 && sum.get(Counter::QuorumReads) > 0);

@@ -1,9 +1,10 @@
-//! Disk damage that moves from member to member, so that the cluster must rely on repaired copies.
+//! Disk corruption that moves from member to member, so that the cluster must rely on repaired copies.
 //!
-//! A single damaged member hardly tests the repair: the others keep intact copies of everything, so nobody ever asks
-//! for the repaired copies. Here the members are damaged in turn. The fault budget, which limits damage to what the
-//! cluster must survive, allows damage to the next member as soon as the previous member reports that its log is
-//! complete again. Meanwhile one undamaged member is cut off, so it has no copy of the new batches.
+//! A single corrupted member hardly tests the repair: the others keep intact copies of everything, so nobody ever
+//! requests the repaired copies. Here the members are corrupted one after another. The fault budget, which limits
+//! corruption to what the cluster must survive, allows the next member to be corrupted as soon as the previous member
+//! reports that its log is complete again. Meanwhile one intact member is cut off, so it has no copy of the new
+//! batches.
 
 use super::sampler::Sampler;
 use crate::scenario::{
@@ -21,7 +22,7 @@ pub(super) fn repairs(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Members take turns losing records, two to eight times in total, while another member is cut off.
+/// One member after another loses records, two to eight times in total, while another member is cut off.
 fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -33,19 +34,19 @@ fn moving_corruption(rng: &mut Sampler, scenario: &mut Scenario) {
     let isolated = nodes.remove(rng.range(0, nodes.len() as u64 - 1) as usize);
     let fault_duration = Some(Nanos(rng.log_uniform_nanos(timeout * 2, run)));
     add_line(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
-    for turn in 0..rng.range(2, 8) as usize {
+    for round in 0..rng.range(2, 8) as usize {
         at += rng.log_uniform_nanos(Nanos::millis(4).0, timeout * 4);
         if at >= run {
             break;
         }
-        let node = Target::Node(nodes[turn % nodes.len()]);
+        let node = Target::Node(nodes[round % nodes.len()]);
         if rng.one_in(3) {
-            let damage = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
-            add_line(at, Rot { node, part: BitRotPart::Segment, index: None, damage }.into());
+            let corruption = *rng.pick(&[Corruption::Whole, Corruption::Zero, Corruption::Unreadable]);
+            add_line(at, Rot { node, part: BitRotPart::Segment, index: None, damage: corruption }.into());
         } else {
             for _ in 0..rng.range(1, 6) {
-                let damage = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
-                add_line(at, Rot { node, part: BitRotPart::Body, index: None, damage }.into());
+                let corruption = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Unreadable]);
+                add_line(at, Rot { node, part: BitRotPart::Body, index: None, damage: corruption }.into());
             }
         }
         let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
@@ -62,15 +63,18 @@ fn corruption_after_acknowledgement(rng: &mut Sampler, scenario: &mut Scenario) 
     for _ in 0..rng.range(1, 6) {
         index += rng.log_uniform(1, 32);
         let mut add_line = |delay: u64, action: Action| {
-            let who = NodeSelector::Node(node);
+            let selector = NodeSelector::Node(node);
             let event = EventKind::Accepts;
             let delay = Nanos(delay);
             let trigger =
-                Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
+                Trigger { selector, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        let damage = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
-        add_line(0, Rot { node: Target::It, part: BitRotPart::Body, index: Some(Index(index)), damage }.into());
+        let corruption = *rng.pick(&[Corruption::Bit, Corruption::Whole, Corruption::Zero]);
+        add_line(
+            0,
+            Rot { node: Target::It, part: BitRotPart::Body, index: Some(Index(index)), damage: corruption }.into(),
+        );
         let restart_after = Some(Nanos(rng.log_uniform_nanos(50_000, Nanos::millis(20).0)));
         add_line(
             rng.log_uniform_nanos(1_000, 100_000),
@@ -92,7 +96,7 @@ mod tests {
 
     #[test]
     #[ignore = "nightly"]
-    fn records_rot_right_after_their_acknowledgement() {
+    fn records_are_corrupted_right_after_their_acknowledgement() {
         check_coverage_points(corruption_after_acknowledgement, &[(CoveragePoint::NewestRecordRots, 12)]);
     }
 }

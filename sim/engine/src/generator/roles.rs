@@ -1,4 +1,5 @@
-//! Gives roles to the members of a finished scenario, and plans changes of them and faults that aim at them.
+//! Assigns roles (reader, preferred, tiebreaker) to the members of an otherwise complete scenario. Also plans changes
+//! of these roles, and faults at the members that have them.
 
 use super::{changes::size_timeouts_for_all_epochs, combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
@@ -10,7 +11,8 @@ use iosdb_core::{ConfiguredRole, Epoch, Nanos, NodeId};
 /// Clusters of up to this size may get more machines, as readers.
 const GROWING_NODES_MAX: u8 = 5;
 
-/// The oracles of a load allow no election.
+/// Whether the scenario can have roles. One with a load cannot, because its oracles allow no election, and roles cause
+/// handovers.
 pub(super) fn allows_roles(scenario: &Scenario) -> bool {
     !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
 }
@@ -37,17 +39,17 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     }
     for _ in 0..rng.range(0, 2) {
         let at = rng.uniform_nanos(run / 10, run * 8 / 10);
-        let asks_once = rng.one_in(3);
+        let requests_once = rng.one_in(3);
         let retry = Retry { until: Epoch(rng.range(1, 3) as u32), every: Nanos(timeout / 4).max(Retry::EVERY_MIN) };
         change_if_valid(scenario, |scenario| {
             let settings = Settings { roles: Some(roles(rng, scenario, true)), ..Settings::default() };
-            match asks_once {
+            match requests_once {
                 true => add(scenario, at, Change { node: Target::Leader, settings }),
                 false => add(scenario, at, Reconfigure { retry, settings }),
             }
         });
     }
-    // Runs without faults, and those that spare their stable members, check that nothing fails.
+    // Faults are added only to scenarios that already have a crash. The other scenarios check that nothing fails.
     let has_crashes = scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_)));
     if has_crashes && !has_long_timeouts(scenario) {
         for id in scenario.cluster.roles.clone().into_keys() {
@@ -63,7 +65,8 @@ pub(super) fn add_roles(rng: &mut Sampler, scenario: &mut Scenario) {
     size_timeouts_for_all_epochs(scenario);
 }
 
-/// All votes move to the readers, which are cut off before they hear of it. Then each side knows itself as readers.
+/// A change turns all readers into voters and all voters into readers. The old readers are cut off before they learn of
+/// it, so that every member then believes that it is a reader.
 fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
     let run = scenario.run.0;
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -78,7 +81,8 @@ fn interrupted_switch(rng: &mut Sampler, scenario: &mut Scenario) {
     }
 }
 
-/// Tries a random edit a few times. Other readers may not fit the quorum system, or leave the stable members too few.
+/// Applies a random edit, and retries up to three times if the result is invalid. For example, a new set of readers may
+/// not fit the quorum system, or may leave too few stable voters.
 fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario)) {
     for _ in 0..4 {
         let mut edited = scenario.clone();
@@ -89,7 +93,8 @@ fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario))
     }
 }
 
-/// Draws all roles. About as many members are readers as at first. In a switch they are mostly other ones.
+/// Generates the roles of all members. The number of readers stays about the same as in the initial configuration. If
+/// `is_switch` is set, other members usually become the readers.
 fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
     let mut members = scenario.cluster.members();
     let mut roles = scenario.cluster.roles.clone();
@@ -117,14 +122,14 @@ fn roles(rng: &mut Sampler, scenario: &Scenario, is_switch: bool) -> Roles {
 
 fn fault(rng: &mut Sampler, node: Target, timeout: u64) -> Action {
     let time = Some(Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 4)));
-    let by = Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2));
+    let delay = Nanos(rng.log_uniform_nanos(timeout / 8, timeout * 2));
     let fault_duration = time.into();
     match rng.range(0, 4) {
         0 => Crash { node, power: Power(rng.coin()), restart_after: time }.into(),
         1 => Stop { node, restart_after: time }.into(),
         2 => Isolate { node, fault_duration }.into(),
-        3 => SlowDown { node, what: Component::Disk, by, fault_duration }.into(),
-        _ => SlowDown { node, what: Component::Links, by, fault_duration }.into(),
+        3 => SlowDown { node, component: Component::Disk, delay, fault_duration }.into(),
+        _ => SlowDown { node, component: Component::Links, delay, fault_duration }.into(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The random draws from which a scenario is generated.
+//! The source of the random numbers from which a scenario is generated.
 
 use crate::{choice::round_to_two_digits, scenario::Target};
 use iosdb_core::NodeId;
@@ -7,7 +7,7 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-/// Independent random sequences of a seed. Each variant names the decisions that are drawn from its sequence.
+/// Independent random sequences of a seed. Each variant names the decisions that use its sequence.
 ///
 /// The *stable* members are those whose faults end, so that they must make progress at the end of the run.
 #[derive(Clone, Copy)]
@@ -28,7 +28,7 @@ pub(crate) enum Substream {
     Limits,
     /// The number of watches.
     Watches,
-    /// Whether disk damage hits one member after another, so that repairs follow each other.
+    /// Whether disk corruption hits one member after another, so that repairs follow each other.
     Repairs,
     /// Whether leadership is transferred under faults.
     Handovers,
@@ -76,7 +76,7 @@ pub(crate) enum Substream {
     SlowPeriod,
     /// The profile of a seed in a mixed sweep.
     Profile,
-    /// Whether the cluster has the shipped quorum and modes.
+    /// Whether the cluster has the default quorum and modes.
     DefaultModes,
     /// Whether a leader fails with a gap in the logs of its followers.
     Gap,
@@ -88,7 +88,7 @@ pub(crate) enum Substream {
     Roles = 104,
 }
 
-/// Draws integers from one random sequence.
+/// Samples integers from one random sequence.
 pub(crate) struct Sampler {
     rng: ChaCha8Rng,
 }
@@ -99,7 +99,7 @@ impl Sampler {
         Self { rng: ChaCha8Rng::seed_from_u64(seed) }
     }
 
-    /// A substream: a separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
+    /// A substream: a separate sequence of the same seed. Sampling from it does not affect the main sequence.
     pub(crate) fn substream(seed: u64, stream: Substream) -> Self {
         let mut rng = Self::new(seed);
         rng.rng.set_stream(stream as u64);
@@ -130,12 +130,12 @@ impl Sampler {
         self.range(from, high.min(from.saturating_mul(2)))
     }
 
-    /// A time drawn like `log_uniform`, rounded to two significant digits for readability.
+    /// A time sampled as by `log_uniform`, rounded to two significant digits for readability.
     pub(crate) fn log_uniform_nanos(&mut self, low: u64, high: u64) -> u64 {
         round_to_two_digits(self.log_uniform(low, high)).max(low)
     }
 
-    /// A time drawn like `range`, rounded to milliseconds, or to tenths of one if the range is narrow.
+    /// A time sampled as by `range`, rounded to milliseconds, or to tenths of one if the range is narrow.
     pub(crate) fn uniform_nanos(&mut self, low: u64, high: u64) -> u64 {
         let unit = if high >= low + 20_000_000 { 1_000_000 } else { 100_000 };
         self.range(low.div_ceil(unit), high / unit) * unit

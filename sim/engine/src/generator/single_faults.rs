@@ -1,4 +1,4 @@
-//! The faults that are drawn one by one, independently of each other.
+//! The faults that are generated one by one, independently of each other.
 
 use super::{
     faults::RandomFaults,
@@ -75,14 +75,15 @@ fn clogs(random: &mut RandomFaults<'_>) {
 fn slowdowns(random: &mut RandomFaults<'_>) {
     random.add_several(random.kinds.slow, 3, |rng, cluster, duration| {
         let node = rng.fault_target(cluster.nodes);
-        let what = if rng.coin() { Component::Disk } else { Component::Links };
-        let by = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(200).0));
-        SlowDown { node, what, by, fault_duration: Some(duration).into() }.into()
+        let component = if rng.coin() { Component::Disk } else { Component::Links };
+        let delay = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(200).0));
+        SlowDown { node, component, delay, fault_duration: Some(duration).into() }.into()
     });
 }
 
 fn disk_errors(random: &mut RandomFaults<'_>) {
-    // At most two errors: three failed reads of one block would damage a snapshot and exceed the fault budget.
+    // At most two errors: three failed reads of one block would count as a corrupt snapshot and exceed the fault
+    // budget.
     random.add_several(random.kinds.disk_errors, 2, |rng, cluster, duration| {
         FailDisk { node: rng.fault_target(cluster.nodes), restart_after: Some(duration) }.into()
     });
@@ -128,22 +129,23 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
         let at = Time(rng.uniform_nanos(0, run * 9 / 10));
         let node = Target::Node(NodeId(rng.range(0, u64::from(nodes) - 1) as u8));
         let forward_shift =
-            Shift { backward: false, by: Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::secs(20).0)) };
+            Shift { backward: false, distance: Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::secs(20).0)) };
         let distance = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, run / 2));
         let fault_time = Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, Nanos::millis(200).0));
-        let backward = |by, fault_duration| Jump { node, by: Shift { backward: true, by }, fault_duration };
+        let backward =
+            |distance, fault_duration| Jump { node, shift: Shift { backward: true, distance }, fault_duration };
         let jump = match rng.range(0, 5) {
-            0..=1 => Jump { node, by: forward_shift, fault_duration: FaultDuration::default() },
+            0..=1 => Jump { node, shift: forward_shift, fault_duration: FaultDuration::default() },
             2..=3 => backward(distance, rng.coin().then_some(fault_time).into()),
             4 => {
                 let times = rng.log_uniform(2, 16) as u32;
                 let flap = Flap { times, gap: Nanos(rng.log_uniform_nanos(Nanos::millis(1).0, fault_time.0)) };
                 let fault_duration = FaultDuration { time: Some(fault_time), flap: Some(flap) };
-                Jump { node, by: Shift { backward: rng.coin(), by: distance }, fault_duration }
+                Jump { node, shift: Shift { backward: rng.coin(), distance }, fault_duration }
             }
             _ => {
                 random.add(at, Pause { node, fault_duration: Some(fault_time).into() });
-                Jump { node, by: forward_shift, fault_duration: FaultDuration::default() }
+                Jump { node, shift: forward_shift, fault_duration: FaultDuration::default() }
             }
         };
         random.add(at, jump);

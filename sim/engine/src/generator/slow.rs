@@ -62,16 +62,17 @@ pub(super) fn add_slow_period(rng: &mut Sampler, scenario: &mut Scenario) {
     slow_members(rng, scenario, start, Some(Nanos(duration)));
 }
 
-/// Draws up to the limits of the promise, which are a round trip of 2 s and a sync of 5 s with default settings.
+/// Slows the links or the disks of all members, up to the limits that Ios promises to tolerate: with default settings,
+/// a round trip of 2 s and a sync of 5 s.
 fn slow_members(rng: &mut Sampler, scenario: &mut Scenario, start: u64, duration: Option<Nanos>) {
     let timeout = scenario.cluster.options.election_timeout.0;
-    // A round trip passes each of its two members twice.
-    let (what, longest) = *rng.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
+    // The delay of links applies four times per round trip: at each of the two members, once in each direction.
+    let (component, longest) = *rng.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
     let slowest = rng.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
-    let quickest = slowest / rng.pick(&[1, 1, 2, 20]);
+    let fastest = slowest / rng.pick(&[1, 1, 2, 20]);
     for node in scenario.cluster.members() {
-        let by = Nanos(round_to_two_digits(rng.range(quickest, slowest)));
-        add(scenario, start, SlowDown { node: Target::Node(node), what, by, fault_duration: duration.into() });
+        let delay = Nanos(round_to_two_digits(rng.range(fastest, slowest)));
+        add(scenario, start, SlowDown { node: Target::Node(node), component, delay, fault_duration: duration.into() });
     }
 }
 

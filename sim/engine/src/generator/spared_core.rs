@@ -3,7 +3,7 @@
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
 //! protocol. Here the faults spare the stable members from the second quarter of the run on. If an earlier fault has
-//! triggered a bug with a lasting effect, such as a timer that is never set again or a client that is never answered,
+//! triggered a bug with a lasting effect, such as a timer that is never set again or a client that never gets a reply,
 //! that bug then shows up as an outage.
 
 use super::sampler::Sampler;

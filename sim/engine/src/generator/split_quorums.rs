@@ -1,5 +1,5 @@
-//! Members accept one batch in two views, and an answer of the first view arrives late. Together the answers may be as
-//! many as a quorum, although the batch is not chosen.
+//! Members accept one batch in two views, and an `Accepted` of the first view arrives late. The acceptances of both
+//! views together may add up to a quorum, although the batch is not chosen.
 
 use super::{rare::when, sampler::Sampler};
 use crate::scenario::{
@@ -14,7 +14,7 @@ const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });
 pub(super) fn split_quorum(rng: &mut Sampler, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     match (configuration.quorums().smallest_phase2_quorum(), scenario.cluster.options.delegate) {
-        // A leader and any other member would choose the batch.
+        // With a quorum of at most two, the leader and any one other member already choose the batch.
         (..3, _) => {}
         (_, Delegate::Rotate(_)) => at_a_delegate(scenario),
         (quorum, _) if rng.one_in(6) => at_the_leader(rng, scenario, quorum),
@@ -37,11 +37,11 @@ fn at_the_leader(rng: &mut Sampler, scenario: &mut Scenario, quorum: usize) {
     scenario.plan.push(Line { condition, action: Reject { node: Target::It }.into() });
 }
 
-/// Two leaders delegate the same batch at index 1. It is a change of the configuration: a recovered batch is not
-/// delegated, and every other new batch names its view.
+/// Two leaders delegate the same batch at index 1. The batch is a change of the configuration, because no other batch
+/// can be delegated in two views: a recovered batch is not delegated, and every other new batch contains its view.
 fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
     let timeout = cluster.options.election_timeout.0;
-    // The capacities would take index 1.
+    // Otherwise the entry that records the members' capacities would take index 1.
     cluster.capacities = false;
     cluster.options.elect_at_bootstrap = true;
     overrides.extend(

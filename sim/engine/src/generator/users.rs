@@ -35,7 +35,7 @@ mod tests {
 
     /// With a limit of six sessions for six clients, the last client never gets a session.
     #[test]
-    fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
+    fn a_lowered_session_limit_admits_all_clients_of_one_user() {
         let mut scenario = Scenario::default();
         let mut rng = Sampler::new(0);
         scenario.cluster.clients = 6;

@@ -1,4 +1,4 @@
-//! Puts the members of a finished scenario into zones, and loses one of them.
+//! Assigns the members of an otherwise complete scenario to zones, and crashes all members of one zone.
 
 use super::{combinations::add, rare::has_long_timeouts, sampler::Sampler};
 use crate::scenario::{
@@ -8,13 +8,13 @@ use crate::scenario::{
 use iosdb_core::Nanos;
 
 const ZONES: [&str; 3] = ["east", "west", "north"];
-/// In election timeouts. The oracle `survival` allows eight for an election.
+/// The duration of a long zone outage, in election timeouts. The oracle `survival` allows eight for an election.
 const LONG_LOSS_TIMEOUTS: u64 = 11;
-/// A run that a long loss would make longer than this gets a short one.
+/// If a long zone outage would make the run longer than this, the outage is a short one instead.
 const RUN_MAX: Nanos = Nanos::secs(10);
 
 pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
-    // Runs without crashes check that nothing fails.
+    // Scenarios without crashes check that nothing fails, so they must not lose a zone.
     if has_long_timeouts(scenario) || !scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_))) {
         return;
     }
@@ -32,7 +32,8 @@ pub(super) fn lose_zone(rng: &mut Sampler, scenario: &mut Scenario) {
     let mut length = Nanos(rng.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4));
     let longer = scenario.run + timeout.times(LONG_LOSS_TIMEOUTS + 1);
     if rng.coin() && longer <= RUN_MAX {
-        // It comes after the other faults, so that its own outcome shows. The clients go on at their pace.
+        // A long outage comes after the other faults, so that its effect can be observed in isolation. The number of
+        // operations grows with the run, so that clients keep their rate.
         at = run;
         length = timeout.times(LONG_LOSS_TIMEOUTS);
         scenario.run = longer;

@@ -1,7 +1,7 @@
-//! The parts of the oracle `permissions` that depend on time.
+//! The checks of the oracle `permissions` that depend on time: rate limits, and outdated copies of the permissions.
 //!
-//! - A member serves a user's reads at no more than the user's rate, after a burst of one second's worth. It refuses a
-//!   request for a limit only if the user has that limit and has sent enough to reach it.
+//! - A member serves a user's reads no faster than the user's rate limit, after a burst of one second's worth of reads.
+//!   It rejects a request because of a limit only if the user has that limit and has sent enough requests to reach it.
 //! - A member that has been without a leader for longer than `local_rights` serves no stale read, except to operators.
 
 use super::{Event, Kind, Verdict};
@@ -17,30 +17,33 @@ use iosdb_core::{
 };
 use std::{collections::BTreeMap, num::NonZeroU32};
 
+/// A user may send this much time's worth of requests at once.
 const BURST: Nanos = Nanos::secs(1);
 
+/// Checks the rate limits and watch limits of users, and the expiry of a member's copy of the permissions.
 #[derive(Debug, Default)]
 pub struct Allowances {
     /// The request of the current step, and the member's applied index before it.
     request: Option<(ConnectionId, ClientRequest, Index)>,
     usage: BTreeMap<(NodeId, String), Usage>,
-    /// On the member's clock, while authentication is on.
+    /// Since when each member has had no leader while authentication is enabled, by the member's own clock.
     leaderless_since: BTreeMap<NodeId, Time>,
 }
 
-/// What one user has asked of one member.
+/// The requests that one user has sent to one member. Each request costs `1 / rate` seconds.
 #[derive(Debug, Default)]
 struct Usage {
     limits: UserLimits,
-    /// When the user's rate has paid for all requests.
+    /// The time at which the cost of all requests so far has elapsed, including the rejected ones.
     sent_until: Time,
-    /// The same for the reads that were admitted under `limits`.
+    /// Like `sent_until`, but counts only the reads that were admitted under the current `limits`.
     read_until: Time,
     watches: u32,
 }
 
 impl Usage {
-    fn count(
+    /// Counts a request, and checks that the member was right to admit or reject it.
+    fn check_request(
         &mut self,
         now: Time,
         limits: UserLimits,
@@ -50,7 +53,7 @@ impl Usage {
         if std::mem::replace(&mut self.limits, limits) != limits {
             self.read_until = now;
         }
-        let [rate, watches_max] = [limits.requests_per_second, limits.watches].map(|it| it.map(NonZeroU32::get));
+        let [rate, watches_max] = [limits.requests_per_second, limits.watches].map(|limit| limit.map(NonZeroU32::get));
         let cost = rate.map_or(Nanos::ZERO, |rate| Nanos(BURST.0 / u64::from(rate)));
         self.sent_until = self.sent_until.max(now) + cost;
         self.watches += u32::from(matches!(body, Body::Watch { .. }));
@@ -94,8 +97,12 @@ impl Allowances {
         let is_healthy = !member.has_flipped_bit && !member.is_stopping;
         let Some(node) = member.node.filter(|_| is_healthy) else { return Ok(()) };
         let is_cut_off = node.service().auth_status().is_enabled && node.status().leader.is_none();
-        let since = self.leaderless_since.remove(&id).or(Some(now)).filter(|_| is_cut_off);
-        self.leaderless_since.extend(since.map(|since| (id, since)));
+        let since = if is_cut_off {
+            Some(*self.leaderless_since.entry(id).or_insert(now))
+        } else {
+            self.leaderless_since.remove(&id);
+            None
+        };
         let Some((from, request, applied)) = request else { return Ok(()) };
         let rejection = outputs.iter().find_map(|output| match output {
             Output::Reply { connection, response: ClientResponse::Rejected { request: key, rejection } } => {
@@ -106,16 +113,17 @@ impl Allowances {
         let caller = request.caller.borrowed();
         let state = event.model().states_during((applied, applied)).next().expect("a member has a state");
         let usage = self.usage.entry((id, caller.user().unwrap_or_default().into())).or_default();
-        let mut result = usage.count(now, state.limits_of(caller), &request.body, rejection);
+        let mut result = usage.check_request(now, state.limits_of(caller), &request.body, rejection);
         if since.is_some_and(|since| now.since(since) > event.scenario.cluster.options.durations.local_rights)
             && matches!(request.body, Body::Read { mode: ReadMode::Stale, .. })
-            && state.verdict(caller, Action::Use(ClusterPermission::Monitor)).is_err()
+            && state.authorize(caller, Action::Use(ClusterPermission::Monitor)).is_err()
         {
             event.tally().coverage.insert(CoveragePoint::RightsOutdated);
             result = result.and(rejection.map(drop).ok_or("trusts its copy of the rights for too long"));
         }
-        result
-            .or_else(|why| event.violation(Oracle::Permissions, format!("{id} {why}: {request} of {}", request.caller)))
+        result.or_else(|problem| {
+            event.violation(Oracle::Permissions, format!("{id} {problem}: {request} of {}", request.caller))
+        })
     }
 }
 
@@ -127,11 +135,11 @@ mod tests {
     fn detects_an_early_and_a_missing_rejection() {
         let limits = UserLimits { requests_per_second: NonZeroU32::new(2), ..UserLimits::default() };
         let read = Body::Read { mode: ReadMode::Leader, payload: Default::default() };
-        let refused = Some(&Rejection::RateLimited { limit: 2, retry_after: Nanos::ZERO });
-        let passes = |answers: &[Option<&Rejection>]| {
+        let rejected = Some(&Rejection::RateLimited { limit: 2, retry_after: Nanos::ZERO });
+        let passes = |outcomes: &[Option<&Rejection>]| {
             let mut usage = Usage::default();
-            answers.iter().all(|answer| usage.count(Time::ZERO, limits, &read, *answer).is_ok())
+            outcomes.iter().all(|outcome| usage.check_request(Time::ZERO, limits, &read, *outcome).is_ok())
         };
-        assert!(passes(&[None, None, refused]) && !passes(&[None, refused]) && !passes(&[None; 3]));
+        assert!(passes(&[None, None, rejected]) && !passes(&[None, rejected]) && !passes(&[None; 3]));
     }
 }

@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 /// The first report of each replicated value that the state hash does not cover.
 #[derive(Default)]
 pub struct Audit {
-    /// The level and the reservations, by commit index.
+    /// The feature level and the reservations, by commit index.
     settings: BTreeMap<Index, (u32, BTreeMap<NodeId, Reservation>)>,
-    /// The disks that vote.
+    /// The data directories of the voters, by epoch.
     disks: BTreeMap<Epoch, Vec<DataDirectoryId>>,
 }
 
@@ -55,18 +55,19 @@ impl Audit {
         }
     }
 
+    /// Checks that a member's membership report agrees with the first report for the same commit index or epoch.
     fn compare(&mut self, membership: Membership) -> AuditResult {
         let Membership { commit_index, in_force, level, voters, reservations, .. } = membership;
         let settings = (level, reservations);
         let first = self.settings.entry(commit_index).or_insert_with(|| settings.clone());
         audit::compare("level and reservations", &settings, &*first)?;
-        // A member knows no disks before the bootstrap.
-        let disks: Vec<_> = voters.values().map(|disk| disk.nonce).collect();
-        if disks.is_empty() {
+        // Before the bootstrap, a member does not know the data directories of the voters.
+        let directory_ids: Vec<_> = voters.values().map(|entry| entry.nonce).collect();
+        if directory_ids.is_empty() {
             return Ok(());
         }
-        let first = self.disks.entry(in_force.epoch).or_insert_with(|| disks.clone());
-        audit::compare("disks of the voters", &disks, &*first)
+        let first = self.disks.entry(in_force.epoch).or_insert_with(|| directory_ids.clone());
+        audit::compare("disks of the voters", &directory_ids, &*first)
     }
 }
 
@@ -84,8 +85,11 @@ fn audit_without_clients(member: Member<'_>, now: Time, inputs: &[Input], gatewa
     // second `Shutdown` skips the leadership transfer.
     outputs.clear();
     (0..2).for_each(|_| node.step(now, Input::Shutdown, &mut outputs));
-    let is_closed =
-        |it| inputs.iter().any(|input| matches!(input, Input::ClientClosed { connection } if *connection == it));
+    let is_closed = |closed_connection| {
+        inputs
+            .iter()
+            .any(|input| matches!(input, Input::ClientClosed { connection } if *connection == closed_connection))
+    };
     let closes_again = |output: &Output| matches!(output, Output::Close { connection, .. } if is_closed(*connection));
     audit::require(!outputs.iter().any(closes_again), "a closed connection is still known")
 }
@@ -105,11 +109,11 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck
     audit::compare("reported limits", (queued.limit, kept.limit, kept_bytes.limit), limits)?;
     if let Ok(epoch) = ghost.epochs().range_of(node.epoch()) {
         let in_force = node.in_force();
-        audit::compare("configuration in force", (in_force.first, &in_force.draft), (epoch.first, &epoch.draft))?;
-        audit::compare("reported members", &status.members, &epoch.draft.members)?;
+        audit::compare("configuration in force", (in_force.first, &in_force.draft), (epoch.first, &epoch.spec))?;
+        audit::compare("reported members", &status.members, &epoch.spec.members)?;
     }
     let Some(store) = node.service().store() else { return Ok(()) };
-    let history_bytes = ghost.epochs().range_at_index(status.applied.next()).draft.history_bytes;
+    let history_bytes = ghost.epochs().range_at_index(status.applied.next()).spec.history_bytes;
     let state = model_check.states_during((status.applied, status.applied)).next().expect("a member has a state");
     audit::compare("limit of the history", usage.history.limit, history_bytes.min(state.history_capacity()))?;
     audit::compare("reported sizes", (usage.state.used, usage.history.used), (store.size(), store.history_size()))?;
@@ -117,7 +121,8 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck
     audit::compare("reported revision", status.revision, store.revision())
 }
 
-/// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong revision.
+/// Checks the revision that a member announces for its snapshot, because `ios restore` rejects a backup with a wrong
+/// revision.
 fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
     let Some(DurableSnapshot { meta, revision }) = node.durable_snapshot() else { return Ok(()) };
     // The store model lacks the revision in two cases: the service is not the store, or the cluster was restored from
@@ -140,10 +145,10 @@ mod tests {
     use iosdb_core::MembershipEntry;
 
     #[test]
-    fn members_agree_on_the_level_and_on_the_disks_that_vote() {
+    fn members_agree_on_the_feature_level_and_on_the_voting_data_directories() {
         let membership = |level, nonce| {
-            let disk = MembershipEntry { nonce, addresses: Default::default(), silent: None, commit_index: None };
-            Membership { level, voters: [(NodeId(0), disk)].into(), ..Fixture::new("").nodes[0].membership() }
+            let entry = MembershipEntry { nonce, addresses: Default::default(), silent: None, commit_index: None };
+            Membership { level, voters: [(NodeId(0), entry)].into(), ..Fixture::new("").nodes[0].membership() }
         };
         let mut audit = Audit::default();
         for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {

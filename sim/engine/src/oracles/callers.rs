@@ -11,14 +11,16 @@ use iosdb_store::auth::ROOT;
 use std::{net::SocketAddr, sync::LazyLock};
 
 static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
-    let at = |address: &str| Caller::from_address(address.parse().expect("the literal is a valid socket address"));
-    let ada = at("10.0.0.1:4000").with_user("ada").expect("the name is short enough for a user");
-    [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
+    let from_address =
+        |address: &str| Caller::from_address(address.parse().expect("the literal is a valid socket address"));
+    let ada = from_address("10.0.0.1:4000").with_user("ada").expect("the name is short enough for a user");
+    [Caller::ANONYMOUS, ada.with_program("ios"), ada, from_address("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
 
 pub const TENANTS: [&str; 2] = ["ada", "bob"];
 pub const ROLES: [&str; 2] = ["a", "b"];
 
+/// The user that a client acts as. Client 0 is root, and the others alternate between the tenants.
 pub fn user_of(client_id: u8) -> &'static str {
     if client_id == 0 { ROOT } else { TENANTS[usize::from(client_id - 1) % TENANTS.len()] }
 }
@@ -29,7 +31,7 @@ pub fn anonymous_caller(client_id: u8) -> Caller {
 }
 
 /// The caller of a client that presents a certificate for its user.
-pub fn certified(client_id: u8) -> Caller {
+pub fn certified_caller(client_id: u8) -> Caller {
     anonymous_caller(client_id).with_user(user_of(client_id)).expect("the name is valid")
 }
 
@@ -42,9 +44,9 @@ pub fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
 /// Describes the first write in `batch` that carries a caller who never sent that write. Callers are compared field by
 /// field, to ignore the "relayed" flag that a member sets on the callers of requests from its gateway.
 fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
-    let is_same = |one: CallerRef<'_>, other: CallerRef<'_>| {
-        let parts = |it| (CallerRef::principal(it), it.address(), it.program());
-        one == other || parts(one) == parts(other)
+    let is_same = |left: CallerRef<'_>, right: CallerRef<'_>| {
+        let parts = |caller| (CallerRef::principal(caller), caller.address(), caller.program());
+        left == right || parts(left) == parts(right)
     };
     batch.commands_with_callers().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };

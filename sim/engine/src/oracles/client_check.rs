@@ -4,13 +4,13 @@
 //! oracle notices such a client. The check sees only the inputs and outputs of one client process. Each rule holds for
 //! every sequence of inputs, so no fault can make correct code violate a rule.
 //!
-//! - An operation ends by its deadline. After each step, the check looks at the operation with the lowest id.
+//! - An operation completes by its deadline. After each step, the check looks at the operation with the lowest id.
 //! - A connection carries only `Members` requests until a response has identified the member at its other end.
 //! - The client uses one member address at a time, the *current endpoint*. New connections and requests go there, and
 //!   the trace reports each change of that endpoint. It connects elsewhere only on a referral, or when it has waited
 //!   `race_after` for the current endpoint.
-//! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
-//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. After a write
+//! - After the current endpoint fails, the next connection waits for a backoff, unless a member responds meanwhile.
+//! - A rejected request waits for a backoff and for `retry_after`, unless the rejection names a leader. After a write
 //!   succeeds, the oldest pending write of the session may skip that wait once.
 //! - A keep-alive is not sent before it is due.
 //! - The client abandons a session only if the session may have expired, or if a member has denied the user access.
@@ -36,6 +36,7 @@ const RETRY_AFTER_MAX: Nanos = Nanos::secs(5);
 
 type Verdict = Result<(), &'static str>;
 
+/// One check for each client, indexed by the number of the client.
 pub struct ClientChecks(Vec<ClientCheck>);
 
 impl ClientChecks {
@@ -73,17 +74,17 @@ struct ClientCheck {
     deadlines: BTreeMap<OperationId, Time>,
     identified_endpoints: BTreeSet<EndpointId>,
     /// Whether the client is still looking for its cluster. The search ends when the client chooses a cluster itself,
-    /// or identifies a member. The search does not end when the driver sets the cluster ([`Client::join`]), because
-    /// the client may then still return to an endpoint that has answered before.
+    /// or identifies a member. The search does not end when the driver sets the cluster ([`Client::join`]), because the
+    /// client may then still return to an endpoint that has responded before.
     is_searching: bool,
     /// Whether a write has succeeded since the client last retried a write early.
     may_retry_early: bool,
     /// `None` until the client has found its cluster and then used an endpoint.
     current_endpoint: Option<EndpointId>,
-    /// How often the current endpoint has failed since any member last answered.
+    /// How often the current endpoint has failed since any member last responded.
     failures: u32,
     connect_not_before: Time,
-    /// When the client last moved, or began a race.
+    /// When the client last changed its endpoint, or began to connect to other endpoints in parallel (a race).
     waiting_since: Time,
     raced_at: Option<Time>,
     retry_not_before: BTreeMap<RequestKey, Time>,
@@ -139,7 +140,7 @@ impl ClientCheck {
     fn check_step(&mut self, client: &Client, now: Time, outputs: &[ClientOutput]) -> Verdict {
         let (summary, had_cluster) = self.step;
         if !outputs.iter().any(|output| matches!(output, ClientOutput::Event(ClientEvent::Ignored(_)))) {
-            self.record_heeded_input(now, summary);
+            self.record_accepted_input(now, summary);
         }
         let was_searching = self.is_searching;
         self.is_searching &= had_cluster || client.cluster().is_none();
@@ -194,7 +195,7 @@ impl ClientCheck {
     }
 
     /// Records an input that the client has not ignored.
-    fn record_heeded_input(&mut self, now: Time, summary: InputSummary) {
+    fn record_accepted_input(&mut self, now: Time, summary: InputSummary) {
         let (session_tag, sent_at) = self.session_request;
         match summary {
             InputSummary::Disconnected(endpoint) if self.current_endpoint == Some(endpoint) => {
@@ -274,7 +275,7 @@ impl ClientCheck {
             self.session_request = (request.tag, now);
         }
         let not_before = self.retry_not_before.remove(&request.key());
-        if not_before.is_some_and(|at| now < at) {
+        if not_before.is_some_and(|earliest| now < earliest) {
             let is_oldest = matches!(request.body, Body::Write { sequence, acked, .. } if sequence.0 == acked.0 + 1);
             let is_allowed = is_oldest && mem::take(&mut self.may_retry_early);
             require(is_allowed, "repeats a refused request without a backoff")?;

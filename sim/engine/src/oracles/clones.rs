@@ -1,10 +1,13 @@
-//! The part of the oracle `copies` that judges a run: a member that hears the original turns a clone away, and the
-//! clone stops if that member is a voter, and only then. The oracle `health` checks that nobody else stops.
+//! The oracle `copies`, as far as it concerns clones: second processes that run with a copy of a member's data
+//! directory.
+//!
+//! A peer that is in contact with the original member must reject the clone. The clone must exit if that peer is a
+//! voter, and only then. The oracle `health` checks that no other process exits.
 
 use super::{Event, Kind};
 use crate::oracle::{Oracle, Violation};
 
-/// Election timeouts in which undisturbed members refuse a clone. A challenge takes one round trip.
+/// Undisturbed members must reject a clone within this many election timeouts. A challenge takes one round trip.
 const REJECTION_TIMEOUTS: u64 = 3;
 
 pub struct Clones;
@@ -15,7 +18,7 @@ impl Clones {
         if let Kind::CloneStops { id, peer, is_voter: false } = event.kind {
             return event.violation(Oracle::Copies, format!("{peer} has stopped a process of {id}, but is no voter"));
         }
-        let Kind::CloneGreets { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
+        let Kind::CloneHandshake { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
         let since = event.now - event.timeouts(REJECTION_TIMEOUTS);
         let healthy = event.availability().healthy_set(since);
         if !healthy.contains(id) || !healthy.contains(peer) {
@@ -41,7 +44,7 @@ mod tests {
         let mut fixture = Fixture::new("");
         fixture.now = Time::ZERO + Nanos::secs(60);
         let check = |started_at, is_admitted| {
-            let kind = Kind::CloneGreets { id: NodeId(0), peer: NodeId(1), started_at, is_admitted };
+            let kind = Kind::CloneHandshake { id: NodeId(0), peer: NodeId(1), started_at, is_admitted };
             violated(Clones.observe(&fixture.event(kind)))
         };
         assert_eq!(check(fixture.now, false), None);

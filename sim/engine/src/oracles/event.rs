@@ -27,7 +27,7 @@ use iosdb_core::{
 use iosdb_store::recipes::End;
 use std::cell::{RefCell, RefMut};
 
-/// Something that has happened, and a read-only view of the run at that moment.
+/// Something that has happened in a run, together with a read-only view of the run at that time.
 #[derive(Clone, Copy)]
 pub struct Event<'a> {
     pub kind: Kind<'a>,
@@ -41,14 +41,14 @@ pub struct Event<'a> {
     pub tally: &'a RefCell<Tally>,
 }
 
-/// The oracles that others build on. Each is present once it has observed the event itself.
+/// The oracles on which other oracles depend. Each is `Some` once it has observed the event itself.
 #[derive(Clone, Copy, Default)]
 pub struct Earlier<'a> {
     pub model: Option<&'a ModelCheck>,
     pub availability: Option<&'a Availability>,
 }
 
-/// What the oracles have checked and seen. It goes into the report, and no verdict depends on it.
+/// Statistics about what the oracles have checked and seen. They go into the report, and no verdict depends on them.
 #[derive(Default)]
 pub struct Tally {
     pub checks: Checks,
@@ -56,17 +56,21 @@ pub struct Tally {
     pub coverage: Coverage,
 }
 
-/// A `link` is a pair of the network's endpoints: members first, then clients. `local_time` is on the member's clock.
+/// What has happened.
+///
+/// A `link` is a pair of network endpoints, which are numbered with the members first and the clients after them.
+/// `local_time` is the time on the member's own clock.
 #[derive(Clone, Copy)]
 #[rustfmt::skip]
 pub enum Kind<'a> {
     // ---- The run.
     /// The cluster starts from a backup in which `requests` have taken effect. Its log continues after `index`.
     Restored { index: Index, requests: &'a [Bytes] },
-    /// Comes a few times in each election timeout. `has_backlog` says whether bytes of a load might be queued.
+    /// A periodic check, a few times per election timeout. `has_backlog` is true if data from a bulk load may still be
+    /// queued.
     Sample { has_backlog: bool },
-    /// A quiet period of the workload is about to end. The member's gateway has these sizes.
-    Rested { id: NodeId, gateway: &'a [(&'static str, usize)] },
+    /// A quiet period of the workload is about to end. `gateway` has the sizes of the tables of the member's gateway.
+    QuietPeriodEnds { id: NodeId, gateway: &'a [(&'static str, usize)] },
     /// A part of the liveness phase begins.
     WorkBegan(&'a Progress),
     WorkDone(&'a Progress),
@@ -78,7 +82,7 @@ pub enum Kind<'a> {
 
     // ---- Members.
     Starts(NodeId),
-    /// `is_expected` says whether the damage that was injected explains what the member has found.
+    /// The member has read its disk. `is_expected` is true if injected corruption explains what its recovery found.
     Opened { id: NodeId, recovered: &'a Recovered, is_expected: bool },
     OpenFailed { id: NodeId, error: &'a OpenError, is_expected: bool },
     RejectedCopyOpened(NodeId),
@@ -86,51 +90,54 @@ pub enum Kind<'a> {
     Fenced { id: NodeId, fault: &'a Fault, injected: Injected },
     ShutDown(NodeId),
     Pauses(NodeId),
-    /// The member's process is about to end.
+    /// The member's process is about to exit or to be killed.
     Stops(NodeId),
-    /// A fault hits the member, or has just ended.
+    /// A fault of the member begins, or has just ended.
     Disturbed(NodeId),
     /// A pause or a slowdown of the member begins or ends.
     Slowed(NodeId),
-    /// The bytes of a disk operation take this long, even if the fault that limits the disk ends meanwhile.
+    /// A throttled disk needs `delay` for the bytes of an operation, even if the throttle is lifted meanwhile.
     DiskQueued { id: NodeId, delay: Nanos },
-    /// A clone of the member `id` greets `peer`.
-    CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
-    /// A clone of the member `id` has stopped because of a message from `peer`. `is_voter` is true if `peer` is a voter
+    /// A clone of the member `id` sends its handshake to `peer`.
+    CloneHandshake { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
+    /// A clone of the member `id` has exited because of a message from `peer`. `is_voter` is true if `peer` is a voter
     /// in the clone's configuration.
     CloneStops { id: NodeId, peer: NodeId, is_voter: bool },
     CapacityAnnounced { id: NodeId, capacity: &'a Capacity },
     StepBegins { id: NodeId, local_time: Time, input: &'a Input },
-    /// A crash may yet drop any of the outputs. `unix_ns` is the time of day that the member was told.
+    /// The member has finished a step. A crash may still drop any of the outputs. `unix_ns` is the wall-clock time that
+    /// was passed to the member.
     Stepped { id: NodeId, local_time: Time, unix_ns: Option<u64>, outputs: &'a [Output] },
     NodeEvent { id: NodeId, node_event: &'a NodeEvent },
-    /// The first member has executed this change of the store.
+    /// This change of the store has been executed for the first time, by whichever member got there first.
     Changed(&'a iosdb_store::Event<'a>),
-    /// Time for the checks that are too costly for every event.
+    /// The member is due for the checks that are too expensive to run at every event.
     Audited { id: NodeId, config: &'a NodeConfig, was_ever_corrupted: bool },
-    /// The run is over, and all clients have left. `inputs` tell the node so. The gateway still has these sizes.
+    /// The run is over, and all clients have disconnected. `inputs` report these disconnections to the node. `gateway`
+    /// has the remaining sizes of the gateway's tables.
     ClientsLeft { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
-    Rotted(NodeId),
+    DiskCorrupted(NodeId),
     DiskSubmitted { id: NodeId, latency: Nanos },
     /// A disk of limited throughput reads or writes a part of a snapshot.
     SnapshotOnDisk { id: NodeId, bytes: u64 },
 
     // ---- Links.
-    /// Comes once for all receivers, before `Sent`.
+    /// A member sends a message. This event occurs once for all receivers, before the `Sent` event for each of them.
     Broadcast { from: NodeId, message: &'a PeerMessage },
     Sent { from: NodeId, to: NodeId, message: &'a PeerMessage, bytes: u64 },
     /// The network has decided when the message arrives, if at all.
     Routed { from: NodeId, to: NodeId, message: &'a PeerMessage, arrives_at: Option<Time>, is_link_full: bool },
     Received { to: NodeId, message: &'a PeerMessage, bytes: u64 },
     LinkDisturbed { from: NodeId, to: NodeId, until: Time },
-    /// The member sends or receives a piece of a large message.
+    /// The member sends or receives a chunk of a large message.
     BulkMoved(NodeId),
     Buffered { link: (u8, u8), drained_at: Time },
     Overflowed { link: (u8, u8), queued_bytes: u64, budget: u64 },
 
     // ---- Requests.
     RequestSent { to: NodeId, bytes: u64 },
-    /// Like `Routed`, in either direction. `connections` is the number of connections opened so far.
+    /// Like `Routed`, for a frame between a client and a member in either direction. `connections` is the number of
+    /// connections opened so far.
     ClientFrameRouted { client: u8, member: NodeId, arrives_at: Option<Time>, connections: u64 },
     Requested { id: NodeId, connection: ConnectionId, request: &'a ClientRequest },
     /// An operator's request arrives, directly or through a gateway.
@@ -145,9 +152,9 @@ pub enum Kind<'a> {
     ClientDisturbed { client: u8, until: Time },
     ClientStepBegins { client: u8, input: &'a ClientInput },
     ClientStepped { client: u8, outputs: &'a [ClientOutput] },
-    /// `position` is in the history. `is_readable` is false for a reply that cannot be decoded.
+    /// `position` is the operation's position in the history. `is_readable` is false if the reply cannot be decoded.
     OperationEnded { position: usize, outcome: &'a client::Outcome, is_readable: bool },
-    /// A client of either protocol stops waiting for an operation, for whatever reason.
+    /// A native or etcd client stops waiting for an operation, for any reason.
     WaitEnded { position: usize, is_done: bool },
 
     // ---- Workloads.
@@ -155,7 +162,7 @@ pub enum Kind<'a> {
     BackupCopied(NodeId),
     /// A client's lock, leadership, permit or observation of an election has ended.
     RecipeEnded { client: u8, end: &'a End },
-    /// The kind of the event in a workload's own check. Other oracles never see it.
+    /// A placeholder for the events that a workload creates for its own checks. Other oracles never see it.
     Workload,
 
     // ---- Load.
@@ -164,17 +171,20 @@ pub enum Kind<'a> {
     RateChanged,
     /// Any fault of the plan begins or ends.
     FaultActed(&'a Action),
-    /// `has_fault`: a fault other than a throttle or a stopped member is in effect.
+    /// A periodic check under load. `has_fault` is true if a fault other than a throttle or a stopped member is in
+    /// effect.
     LoadSample { has_fault: bool },
     ProbeBegan,
 }
 
 impl<'a> Event<'a> {
+    /// Returns a violation of `oracle` at the time of this event.
     #[cold]
     pub fn violation(&self, oracle: Oracle, text: String) -> Verdict {
         Err(Violation { oracle, time: self.now, text })
     }
 
+    /// Counts one check of `oracle`, so that a sweep can tell whether the oracle has checked anything.
     pub fn count(&self, oracle: Oracle) {
         self.tally().checks.count(oracle);
     }
@@ -183,6 +193,7 @@ impl<'a> Event<'a> {
         self.tally.borrow_mut()
     }
 
+    /// The source of the run's random decisions.
     pub fn choose(&self) -> Chooser {
         Chooser::new(self.scenario.seed)
     }
@@ -206,7 +217,7 @@ impl<'a> Event<'a> {
         self.members().filter_map(|member| Some((member.leading?, member.id))).max().map(|(_, id)| id)
     }
 
-    /// Zero while the member is down.
+    /// The member's applied index, or zero while the member is down.
     pub fn applied(&self, id: NodeId) -> Index {
         self.cluster.node(id).map_or(Index::ZERO, |node| node.applied())
     }

@@ -1,4 +1,4 @@
-//! A cluster that stands still, for the tests of oracles. A test makes up the events.
+//! A cluster that never runs, for the unit tests of oracles. Each test constructs the events itself.
 
 use super::{
     Earlier, Event, Kind, Tally, Verdict,
@@ -24,19 +24,20 @@ pub struct Fixture {
     /// All of these operations count as pending.
     pub records: Vec<OperationRecord>,
     pub tally: RefCell<Tally>,
-    /// Opened from empty disks.
+    /// The members, opened from newly formatted disks.
     pub nodes: Vec<Node<AnyService>>,
     client: Client,
     pub ghost: Ghost,
     availability: Availability,
 }
 
+/// The oracle that has reported a violation, if any.
 pub fn violated(verdict: Verdict) -> Option<Oracle> {
     verdict.err().map(|violation| violation.oracle)
 }
 
 impl Fixture {
-    /// `lines` are those of a scenario.
+    /// Creates a fixture for the scenario whose text, without the header, is `lines`.
     pub fn new(lines: &str) -> Self {
         let scenario: Scenario = format!("ios-scenario 1\n{lines}\n").parse().unwrap();
         let cluster = &scenario.cluster;

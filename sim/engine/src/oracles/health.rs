@@ -1,19 +1,19 @@
-//! The oracle `health`: no member stops itself or refuses to start unless an injected fault justifies that.
+//! The oracle `health`: no member halts or fails to start unless an injected fault justifies that.
 
 use super::{Event, Kind};
 use crate::oracle::{Oracle, Violation};
 use iosdb_core::{Fault, NodeId, message::Quarantine};
 
-/// The injected faults that allow a member to stop itself.
+/// The injected faults that allow a member to halt.
 #[derive(Clone, Copy)]
 pub struct Injected {
     /// A write of this incarnation has failed.
     pub disk_error: bool,
-    /// The member's disk has gone back to an earlier state.
+    /// The member's disk has been rolled back to an earlier state.
     pub rollback: bool,
     /// The member leads, and some members have reported wrong state hashes.
-    pub miscount: bool,
-    /// The member runs the old program, and a client has asked for a version that it lacks.
+    pub wrong_state_hashes: bool,
+    /// The member runs the old binary, and a client has requested a version of the service that this binary lacks.
     pub old_binary: bool,
 }
 
@@ -53,8 +53,8 @@ fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: Injected
         Fault::Outdated { .. } => injected.old_binary,
         // The ghost checks the removal.
         Fault::Removed { .. } => true,
-        // The leader stops itself if the members that do not contradict its own hash are too few for a majority.
-        Fault::State { .. } => injected.miscount,
+        // The leader halts if the members that do not contradict its own state hash are too few for a majority.
+        Fault::State { .. } => injected.wrong_state_hashes,
         _ => false,
     }
 }

@@ -1,9 +1,10 @@
 //! The final check of a run: whether the clients' history is linearizable.
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
-//! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
-//! the replay fails, the checker searches for an order, using only the clients' observations. A few percent of the
-//! runs skip the replay, and also search without the revisions in the answers, which give the order away.
+//! time, and replaying it on the model gives the responses that the clients received, the history is linearizable. This
+//! proof is cheap. If the replay fails, the checker searches for an order, using only the clients' observations. A few
+//! percent of the runs skip the replay, and also search without the revisions in the responses, because those would
+//! reveal the order.
 
 use super::{Event, Kind, Verdict, view::Origin};
 use crate::{
@@ -26,7 +27,8 @@ use std::{
 
 /// Probability, per million, that a run is checked without knowledge of the execution order.
 const BLACK_BOX_PPM: u32 = 30_000;
-/// A longer search would cost more than the run. The check with revisions then decides alone.
+/// The step limit of the search without revisions, because a longer search would cost more than the run itself. If the
+/// limit is reached, the check with revisions decides alone.
 const SEARCH_STEPS_MAX: u64 = 50_000;
 
 pub struct HistoryCheck {
@@ -52,7 +54,7 @@ impl HistoryCheck {
     fn check_history(&self, event: &Event<'_>) -> Verdict {
         event.count(Oracle::Linearizability);
         if let Some(system_under_test) = &self.system_under_test {
-            return self.check_subject(event, system_under_test);
+            return self.check_system_under_test(event, system_under_test);
         }
         let verdict = if event.choose().chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
             match search(event.cluster.history(), SEARCH_STEPS_MAX) {
@@ -80,15 +82,15 @@ impl HistoryCheck {
         Ok(())
     }
 
-    /// Compares all answers with the model of the service, if the service has a model.
-    fn check_subject(&self, event: &Event<'_>, system_under_test: &ServiceUnderTest) -> Verdict {
+    /// Compares all responses with the model of the service, if the service has a model.
+    fn check_system_under_test(&self, event: &Event<'_>, system_under_test: &ServiceUnderTest) -> Verdict {
         let operations = event.cluster.history().operations().iter().zip(event.cluster.records());
         let calls = operations.map(|(operation, record)| ClientOperation {
             client: record.client,
             number: record.number,
             is_read: record.execution_mode != ExecutionMode::Write,
             request: &record.request,
-            text: operation.request[0].key().map_or(&[], |words| &words.0),
+            text: operation.request[0].key().map_or(&[], |key| &key.0),
             began: operation.began.event,
             ended: operation.deadline(),
             reply: match &operation.outcome {
@@ -111,41 +113,46 @@ impl HistoryCheck {
         }
         let records = event.cluster.records();
         let outside = (0..records.len()).filter(|position| matches!(records[*position].origin, Origin::Outside(_)));
-        // The sort is stable, so a write from outside stays before the operations that only saw its revision.
-        let mut all: Vec<usize> = outside.chain(executed).collect();
-        all.sort_by_cached_key(|position| match records[*position].origin {
+        // The sort is stable, so a write from outside the history stays before the operations that only saw its
+        // revision.
+        let mut order: Vec<usize> = outside.chain(executed).collect();
+        order.sort_by_cached_key(|position| match records[*position].origin {
             Origin::Outside(revision) => Some(revision),
             _ => Some(event.model().writes.get(&records[*position].key?)?.result.as_ref()?.0),
         });
-        all
+        order
     }
 }
 
-/// The index of each write that the log has executed, and its position in the history. In log order.
+/// For each write that has been executed, in log order: its log index, and its position in the history.
 fn executed_writes(event: &Event<'_>) -> Vec<(Index, usize)> {
     let keyed =
         event.cluster.records().iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
     let by_key: BTreeMap<_, usize> = keyed.collect();
     let order = event.ghost.execution_order();
-    order.iter().filter_map(|it| Some((it.index, *by_key.get(&(it.session, it.sequence))?))).collect()
+    order
+        .iter()
+        .filter_map(|request| Some((request.index, *by_key.get(&(request.session, request.sequence))?)))
+        .collect()
 }
 
+/// What the service has executed, in log order: each advance of log time, and each write.
 fn steps(event: &Event<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut writes = executed_writes(event).into_iter().peekable();
-    let mut before = Time::ZERO;
+    let mut previous_time = Time::ZERO;
     for (index, log_time) in event.ghost.log_times() {
-        if std::mem::replace(&mut before, log_time) < log_time {
+        if std::mem::replace(&mut previous_time, log_time) < log_time {
             steps.push(Step { index, write: None, log_time });
         }
-        while let Some((_, position)) = writes.next_if(|(at, _)| *at == index) {
+        while let Some((_, position)) = writes.next_if(|(write_index, _)| *write_index == index) {
             steps.push(Step { index, write: Some(position), log_time });
         }
     }
     steps
 }
 
-/// Names the operations as the story does.
+/// Describes a non-linearizable history in one line. Operations have the same names as in the explanation of a run.
 fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
     let describe = |position: &usize| {
         let record = &event.cluster.records()[*position];
@@ -160,8 +167,8 @@ fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
     format!("no single store could have given these answers: {}", operations.join(", "))
 }
 
-fn reply_of(answer: &CommandReply) -> &[u8] {
-    match answer {
+fn reply_of(reply: &CommandReply) -> &[u8] {
+    match reply {
         CommandReply::Value { value, .. } => &value.0,
         other => unreachable!("{other:?} is not a reply of this service"),
     }
@@ -179,12 +186,12 @@ mod tests {
             let mut fixture = Fixture::new("");
             let data = |text: &str| Data(text.to_string().into());
             let put = fixture.history.invoke(1, 0, vec![StoreCommand::Put { key: data("k"), value: data("a") }]);
-            let answers = vec![CommandReply::Written { modified: Some(1) }];
-            fixture.history.end(2, put, Outcome::Done { revision: Some(1), answers });
+            let replies = vec![CommandReply::Written { modified: Some(1) }];
+            fixture.history.end(2, put, Outcome::Done { revision: Some(1), answers: replies });
             let get = fixture.history.invoke(3, 0, vec![StoreCommand::Get { key: data("k") }]);
             let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
-            let answers = vec![CommandReply::Value { value: data(value), metadata }];
-            fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers });
+            let replies = vec![CommandReply::Value { value: data(value), metadata }];
+            fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers: replies });
             let verdict = HistoryCheck { system_under_test: None }.observe(&fixture.event(Kind::Ended));
             assert_eq!(violated(verdict), expected);
             assert_eq!(fixture.tally.borrow().checks.get(Oracle::Linearizability), 1);

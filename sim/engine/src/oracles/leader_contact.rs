@@ -7,7 +7,7 @@
 //! - the reconnect timeout, if its link to the leader breaks.
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. A heartbeat no
-//! longer binds the member once the member promises another view, begins a pre-vote, or stops.
+//! longer binds the member once the member promises another view, begins a pre-vote, or exits.
 //!
 //! There are two exceptions for a member with an uncommitted batch, because its leader might be unable to commit. Such
 //! a member may support another member's election at any time. It may also start an election itself, if the leader

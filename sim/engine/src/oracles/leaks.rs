@@ -14,21 +14,23 @@ use std::{collections::BTreeMap, fmt::Debug};
 
 /// The prefix of the locks that etcd clients take without a lease, and never release.
 pub const ABANDONED_LOCKS: &str = "etcd/abandoned/";
+/// How many consecutive censuses are compared. Five censuses span four periods.
 const CENSUSES: usize = 5;
 
-/// The size up to which a field may grow steadily.
+/// The size up to which the field `name` may grow steadily without counting as a leak.
 fn allowance(name: &str, cluster: &Cluster) -> u64 {
     let is_in = |fields: &[&str]| fields.iter().any(|field| name.starts_with(field));
     match name {
-        // Rings that take more than an hour to fill.
+        // Ring buffers that take more than an hour to fill.
         "replica.peer_evidence.checkpoints.own" => 8192,
         "machine.sessions.ended.ids" => 1024,
         "replica.member.paxos.log.compacted_digests" => 4096,
         // The send window to a dead follower fills up to its limit in bytes.
         "replica.replication.inflights.send_window.flights" => u64::MAX,
-        // A change counts for at least 160 bytes. As many again stay for a while after their compaction.
+        // A change counts for at least 160 bytes of the history's limit. Up to the same number of changes stay in
+        // memory for a while after their compaction, hence the division by 80.
         "machine.service.history.chunks.changes" => cluster.history_bytes / 80 + 256,
-        // The clients' data. The oracles `model` and `audit` check its size.
+        // These fields hold the clients' data, whose size the oracles `model` and `audit` check.
         _ if is_in(&[
             "machine.service.entries",
             "machine.service.history",
@@ -72,8 +74,8 @@ impl Leaks {
                 self.with_snapshot_in_memory.remove(id);
             }
             Kind::Stepped { id, .. } => self.members.entry(id).or_default().steps += 1,
-            // A shorter period does not outlast every lifetime.
-            Kind::Rested { id, gateway } if event.scenario.workload.quiet > DEFAULT_TOKEN_TTL => {
+            // The quiet period must be longer than every TTL, or state that has yet to expire would look like a leak.
+            Kind::QuietPeriodEnds { id, gateway } if event.scenario.workload.quiet > DEFAULT_TOKEN_TTL => {
                 return self.check(event, id, gateway);
             }
             Kind::BackupCopied(id) if has_snapshot_in_memory(&census_of(&event.cluster.node(id))) => {
@@ -114,11 +116,13 @@ fn has_snapshot_in_memory(census: &Census) -> bool {
     census.keys().any(|name| name.starts_with("memory_snapshot"))
 }
 
+/// Finds a field that has grown in every period by more than 5 % of its final size, has tripled, and exceeds its
+/// allowance.
 fn find_leak<'a>(censuses: &'a [Census; CENSUSES], cluster: &Cluster) -> Option<(&'a str, [u64; CENSUSES])> {
     let sizes_of = |name| censuses.each_ref().map(|census| census.get(name).copied().unwrap_or(0));
-    let mut all = censuses[CENSUSES - 1].keys().map(|name| (name.as_str(), sizes_of(name)));
-    all.find(|(name, sizes @ [first, .., last])| {
-        sizes.is_sorted_by(|one, next| one + last / 20 < *next)
+    let mut fields = censuses[CENSUSES - 1].keys().map(|name| (name.as_str(), sizes_of(name)));
+    fields.find(|(name, sizes @ [first, .., last])| {
+        sizes.is_sorted_by(|previous, next| previous + last / 20 < *next)
             && *last >= first * 3
             && *last > allowance(name, cluster)
     })
@@ -129,25 +133,26 @@ fn census_of(value: &impl Debug) -> Census {
     let text = format!("{value:?}");
     let mut census = Census::new();
     // For each open bracket: whether it holds a collection, and otherwise the name of the current field.
-    let mut open: Vec<(bool, &str)> = Vec::new();
+    let mut open_brackets: Vec<(bool, &str)> = Vec::new();
     let mut bytes = text.bytes().enumerate();
-    while let Some((at, byte)) = bytes.next() {
-        let next = text.as_bytes().get(at + 1);
-        match (byte, open.last_mut()) {
+    while let Some((position, byte)) = bytes.next() {
+        let next = text.as_bytes().get(position + 1);
+        match (byte, open_brackets.last_mut()) {
             (b'"', _) => {
                 while let Some((_, b'\\')) = bytes.find(|(_, byte)| matches!(byte, b'"' | b'\\')) {
                     bytes.next();
                 }
             }
-            // The brace of a struct is followed by a space.
-            (b'[' | b'{' | b'(', _) => open.push((byte != b'(' && next != Some(&b' '), "")),
-            (b']' | b'}' | b')', _) => _ = open.pop(),
-            (b':', Some((false, field))) => *field = text[..at].rsplit(' ').next().unwrap_or_default(),
+            // In `Debug` output, the brace of a struct is followed by a space, and that of a set or map is not.
+            (b'[' | b'{' | b'(', _) => open_brackets.push((byte != b'(' && next != Some(&b' '), "")),
+            (b']' | b'}' | b')', _) => _ = open_brackets.pop(),
+            (b':', Some((false, field))) => *field = text[..position].rsplit(' ').next().unwrap_or_default(),
             _ => {}
         }
         let begins_element = matches!(byte, b'[' | b'{' | b',') && !matches!(next, Some(b']' | b'}'));
-        if begins_element && matches!(open.last(), Some((true, _))) {
-            let path: Vec<&str> = open.iter().map(|(_, field)| *field).filter(|field| !field.is_empty()).collect();
+        if begins_element && matches!(open_brackets.last(), Some((true, _))) {
+            let path: Vec<&str> =
+                open_brackets.iter().map(|(_, field)| *field).filter(|field| !field.is_empty()).collect();
             *census.entry(path.join(".")).or_default() += 1;
         }
     }

@@ -1,8 +1,8 @@
 //! The oracle `lease`: a lease or a session lasts for its full TTL of real time, counted from when the cluster first
 //! knew that its grant or its latest refresh was committed. A client gets its response no earlier than that.
 //!
-//! There is one exception, which the documentation states. If the leader that ends the lease has restarted or has had
-//! to catch up since the refresh, it cannot know the time of the commit. The oracles `lock`, `etcd` and `log-time`
+//! There is one exception, which the documentation states. If the leader that expires the lease has restarted or has
+//! had to catch up since the refresh, it cannot know the time of the commit. The oracles `lock`, `etcd` and `log-time`
 //! still check that the TTL has passed since the request.
 
 use super::{Event, Kind, Verdict};
@@ -27,7 +27,7 @@ pub struct LeaseDuration {
     last_requests: BTreeMap<SessionId, Index>,
 }
 
-/// Something that has expired.
+/// A lease or a session that has expired.
 struct Expired {
     name: String,
     ttl: Nanos,
@@ -40,7 +40,7 @@ impl LeaseDuration {
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
             Kind::Starts(id) => self.record_missed(id, self.highest_proposed),
-            // The member has discarded what it computed in this step.
+            // The member has detected memory corruption, and has discarded what it computed in this step.
             Kind::Stepped { outputs: [.., Output::Fence(iosdb_core::Fault::Memory)], .. } => {}
             Kind::Stepped { id, outputs, .. } => self.observe_step(event, id, outputs)?,
             _ => {}
@@ -63,9 +63,9 @@ impl LeaseDuration {
                     self.proposals.entry((index, digest)).or_insert(missed);
                     self.highest_proposed = self.highest_proposed.max(index);
                 }
-                NodeEvent::Committed { index, how, .. } => {
+                NodeEvent::Committed { index, how: source, .. } => {
                     self.committed_at.entry(index).or_insert(event.now);
-                    if how == Learned::Fetched {
+                    if source == Learned::Fetched {
                         self.record_missed(id, index);
                     }
                 }
@@ -104,7 +104,7 @@ impl LeaseDuration {
         }
         for session in sessions {
             if let Some(&renewed_at) = self.last_requests.get(session) {
-                let ttl = event.ghost.epochs().range_at_index(renewed_at).draft.session_ttl;
+                let ttl = event.ghost.epochs().range_at_index(renewed_at).spec.session_ttl;
                 expired.push(Expired { name: format!("session {session}"), ttl, renewed_at });
             }
         }
@@ -120,10 +120,10 @@ impl LeaseDuration {
                 continue;
             }
             event.count(Oracle::Lease);
-            let lived = event.now.since(*committed_at);
-            if event.ghost.max_clock_advance(lived) + Nanos(ttl.0 / TOLERANCE_DIVISOR) < *ttl {
+            let lifetime = event.now.since(*committed_at);
+            if event.ghost.max_clock_advance(lifetime) + Nanos(ttl.0 / TOLERANCE_DIVISOR) < *ttl {
                 let text = format!(
-                    "{name} has a TTL of {ttl}, but expires at {} only {lived} after its renewal at {renewed_at} was \
+                    "{name} has a TTL of {ttl}, but expires at {} only {lifetime} after its renewal at {renewed_at} was \
                      committed",
                     batch.0
                 );
@@ -148,9 +148,9 @@ mod tests {
         for (millis, expected) in [(4900, Some(Oracle::Lease)), (5000, None)] {
             let mut fixture = Fixture::new("cluster session_ttl=2s");
             let mut oracle = LeaseDuration::default();
-            let mut step = |millis, notes: Vec<NodeEvent>| {
+            let mut step = |millis, node_events: Vec<NodeEvent>| {
                 fixture.now = Time::ZERO + Nanos::millis(millis);
-                let outputs: Vec<Output> = notes.into_iter().map(Output::Event).collect();
+                let outputs: Vec<Output> = node_events.into_iter().map(Output::Event).collect();
                 let kind = Kind::Stepped { id: NodeId(0), local_time: fixture.now, unix_ns: None, outputs: &outputs };
                 violated(oracle.observe(&fixture.event(kind)))
             };

@@ -8,11 +8,11 @@
 //! - a client operation
 //! - an entry that is still in flight
 //!
-//! Each block of a snapshot that a member receives for the first time adds its request and itself.
+//! Each chunk of a snapshot that a member receives for the first time adds two messages: the request and the chunk.
 //!
 //! Over 20,000 seeds the busiest run needed 1.1 messages per member for each heartbeat or unit of work, and half of all
-//! runs needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
-//! request, even if everything gets done in the end.
+//! runs needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying a request that
+//! can never succeed, even if all work eventually gets done.
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::{Oracle, Violation};
@@ -24,7 +24,7 @@ const MESSAGES_PER_UNIT: u64 = 4;
 /// Extra units of work that every run is granted, for bringing up links and electing a leader.
 const EXTRA_UNITS: u64 = 20;
 
-/// The counters that the message budget depends on, at one moment of a run.
+/// The counters that the message budget depends on, at one point in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     pub at: Time,
@@ -46,7 +46,7 @@ pub struct Progress {
 pub struct MessageBudget {
     /// The counters when the current part of the liveness phase began.
     phase_start: Progress,
-    /// The blocks received since then: by whom, of which snapshot, and their numbers.
+    /// The snapshot chunks received since then, each as its receiver, the index of its snapshot, and its number.
     blocks: BTreeSet<(NodeId, Index, u64)>,
 }
 

@@ -1,6 +1,8 @@
-//! The oracles. Each is a value with its own state and one entry, `observe`, which takes an [`Event`] and says whether
-//! the event violates a promise. An oracle cannot change the run. It sees members and clients only through
-//! [`view::ClusterView`], so its tests need no simulation (`fixture.rs`).
+//! The oracles: the checks that the simulator runs on every event.
+//!
+//! Each oracle is a value with its own state and one entry point, `observe`, which takes an [`Event`] and says whether
+//! the event violates a guarantee. An oracle cannot change the run. It sees members and clients only through
+//! [`view::ClusterView`], so its tests need no simulation (see `fixture.rs`).
 //!
 //! The [`ghost`] checks the protocol. It has one method for each kind of event, and other oracles read it.
 //!
@@ -41,6 +43,7 @@ pub use event::{Earlier, Event, Kind, Tally};
 use crate::{oracle::Violation, scenario::Scenario, system_under_test::ServiceUnderTest};
 use std::{any::Any, sync::Arc};
 
+/// The result of an oracle's check.
 pub type Verdict = Result<(), Violation>;
 
 /// The clients and oracles of a [workload](crate::world::workload) in one run.
@@ -50,11 +53,12 @@ pub trait WorkloadState: Any {
         Ok(())
     }
 
-    /// Adds what a client waits for, so that the oracle `wakeup` can check that it is told in time.
+    /// Adds the notifications that a client waits for, so that the oracle `wakeup` can check that they arrive in time.
     fn add_waits(&self, _event: &Event<'_>, _client: u8, _waits: &mut waiters::ClientWaits) {}
 }
 
-/// Gives `body` a stack frame of its own. That of a rare check holds a whole node, and each call probes all its pages.
+/// Runs `body` in a stack frame of its own. The frame of some rare checks is large enough for a whole node, and every
+/// call of a function probes all pages of its frame. If such a check were inlined, every event would pay for that.
 #[inline(never)]
 fn outlined<T>(body: impl FnOnce() -> T) -> T {
     body()
@@ -72,7 +76,8 @@ pub struct Oracles {
     clients: client_check::ClientChecks,
     history: history_check::HistoryCheck,
     pub availability: availability::Availability,
-    /// The same promise for the slowest delays of the scenario, if it has slow ones.
+    /// The oracle `availability` again, with bounds for the longest delays of the scenario. `None` if it has no long
+    /// delays.
     slow_availability: Option<availability::Availability>,
     roles: roles::Roles,
     waiters: waiters::Waiters,
@@ -120,22 +125,24 @@ impl Oracles {
         }
     }
 
-    /// The oracles that those of a workload build on.
+    /// The oracles on which a workload's own oracles may depend.
     pub fn as_earlier(&self) -> Earlier<'_> {
         Earlier { model: Some(&self.model), availability: Some(&self.availability) }
     }
 
-    /// Returns the first violation. All oracles see the event even then, because a run with `refinement only` goes on.
+    /// Passes an event to all oracles, and returns the first violation. The remaining oracles still see the event after
+    /// a violation, because a run with `refinement only` continues.
     #[inline]
     pub fn observe(&mut self, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
-        // Each frequent kind gets its own copy of `pass_on`, from which the compiler drops the oracles that ignore it.
+        // Each frequent kind of event gets its own copy of `dispatch`, from which the compiler removes the oracles that
+        // ignore that kind.
         macro_rules! by_kind {
             ($($kind:ident { $($field:ident),* })*) => {
                 match event.kind {
                     $(Kind::$kind { $($field),* } => {
-                        outlined(|| self.pass_on(Kind::$kind { $($field),* }, event, workloads))
+                        outlined(|| self.dispatch(Kind::$kind { $($field),* }, event, workloads))
                     })*
-                    kind => outlined(|| self.pass_on(kind, event, workloads)),
+                    kind => outlined(|| self.dispatch(kind, event, workloads)),
                 }
             };
         }
@@ -153,45 +160,45 @@ impl Oracles {
     }
 
     #[inline(always)]
-    fn pass_on(&mut self, kind: Kind<'_>, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
+    fn dispatch(&mut self, kind: Kind<'_>, event: &Event<'_>, workloads: &mut [Box<dyn WorkloadState>]) -> Verdict {
         let mut event = Event { kind, ..*event };
-        let mut first = None;
-        let mut keep = |verdict: Verdict| {
+        let mut first_violation = None;
+        let mut record = |verdict: Verdict| {
             if let Err(violation) = verdict {
-                first.get_or_insert(violation);
+                first_violation.get_or_insert(violation);
             }
         };
-        keep(self.leader_contacts.observe(&event));
-        keep(self.model.observe(&event));
+        record(self.leader_contacts.observe(&event));
+        record(self.model.observe(&event));
         event.earlier.model = Some(&self.model);
-        keep(self.permissions.observe(&event));
-        keep(self.allowances.observe(&event));
-        keep(self.lease_duration.observe(&event));
-        keep(self.divergence.observe(&event));
-        keep(self.clocks.observe(&event));
-        keep(callers::Callers.observe(&event));
-        keep(self.clients.observe(&event));
-        keep(self.history.observe(&event));
-        keep(self.availability.observe(&event));
+        record(self.permissions.observe(&event));
+        record(self.allowances.observe(&event));
+        record(self.lease_duration.observe(&event));
+        record(self.divergence.observe(&event));
+        record(self.clocks.observe(&event));
+        record(callers::Callers.observe(&event));
+        record(self.clients.observe(&event));
+        record(self.history.observe(&event));
+        record(self.availability.observe(&event));
         if let Some(oracle) = &mut self.slow_availability {
-            keep(oracle.observe(&event));
+            record(oracle.observe(&event));
         }
         event.earlier.availability = Some(&self.availability);
-        keep(self.roles.observe(&event));
+        record(self.roles.observe(&event));
         for workload in &mut *workloads {
-            keep(workload.observe(&event));
+            record(workload.observe(&event));
         }
-        keep(clones::Clones.observe(&event));
-        keep(self.waiters.observe(&event, workloads));
-        keep(self.overload.observe(&event));
-        keep(self.survival.observe(&event));
-        keep(health::Health.observe(&event));
-        keep(self.scrubbers.observe(&event));
-        keep(self.audit.observe(&event));
-        keep(self.changes.observe(&event));
-        keep(self.repairs.observe(&event));
-        keep(self.message_budget.observe(&event));
-        keep(self.leaks.observe(&event));
-        first.map_or(Ok(()), Err)
+        record(clones::Clones.observe(&event));
+        record(self.waiters.observe(&event, workloads));
+        record(self.overload.observe(&event));
+        record(self.survival.observe(&event));
+        record(health::Health.observe(&event));
+        record(self.scrubbers.observe(&event));
+        record(self.audit.observe(&event));
+        record(self.changes.observe(&event));
+        record(self.repairs.observe(&event));
+        record(self.message_budget.observe(&event));
+        record(self.leaks.observe(&event));
+        first_violation.map_or(Ok(()), Err)
     }
 }

@@ -6,9 +6,9 @@
 //!
 //! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
 //! log up to the index that the member has applied:
-//! - The reply to a write is the reply of the write's only execution, or the brief form of that reply.
+//! - The reply to a write is the reply of the write's only execution, or the summary of that reply.
 //! - A member evaluates a read, or decides whether to admit a write (quota and alarms), in the same step in which it
-//!   answers. So the member uses one of the states that it had during that step. The oracle `read` checks that this
+//!   responds. So the member uses one of the states that it had during that step. The oracle `read` checks that this
 //!   state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
@@ -52,6 +52,7 @@ pub struct ModelCheck {
     step_start: StepStart,
 }
 
+/// One execution of a write by the model.
 #[derive(Debug)]
 pub struct Execution {
     pub key: WriteKey,
@@ -126,13 +127,14 @@ impl ModelCheck {
         self.states_during((index, index)).next().expect("there is an initial state").revision
     }
 
-    /// The states that a member passes through while its applied index moves from `one` to `other`, both included.
-    pub fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
+    /// The states that a member passes through while its applied index moves from `start` to `end`, both included. The
+    /// two indexes may be in either order.
+    pub fn states_during(&self, (start, end): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
         let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;
-        self.states[position(one.min(other))..=position(one.max(other))].iter().map(|(_, state)| state)
+        self.states[position(start.min(end))..=position(start.max(end))].iter().map(|(_, state)| state)
     }
 
-    /// The revision of the last change of a key.
+    /// The highest revision at which any key has changed.
     pub fn latest_change(&self) -> Revision {
         self.model.changes_in(Revision(0), Revision(u64::MAX)).last().map_or(Revision(0), |change| change.revision)
     }
@@ -162,9 +164,9 @@ impl ModelCheck {
             Body::Write { session, sequence, payload, .. } => {
                 let callers = Vec::new();
                 let is_from_gateway = is_gateway(*connection);
-                let new =
+                let new_write =
                     || Write { request: payload.clone(), callers, is_from_gateway, is_admissible: false, result: None };
-                let entry = self.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
+                let entry = self.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new_write);
                 if !entry.callers.contains(&request.caller) {
                     entry.callers.push(request.caller.clone());
                 }
@@ -182,7 +184,7 @@ impl ModelCheck {
     #[inline]
     fn end_model_step(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Verdict {
         self.executions.clear();
-        // The member has discarded what it computed in this step.
+        // The member has detected memory corruption, and has discarded what it computed in this step.
         if let [.., Output::Fence(iosdb_core::Fault::Memory)] = outputs {
             return Ok(());
         }
@@ -202,7 +204,7 @@ impl ModelCheck {
             // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
             // such a caller's write although the store is full.
             Some(Rejection::Full { .. }) => {
-                callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
+                callers.iter().any(|caller| state.authorize(caller.borrowed(), Action::Request(request)).is_err())
             }
             rejection => rejection.is_none(),
         };
@@ -266,13 +268,14 @@ impl ModelCheck {
         Ok(())
     }
 
+    /// Checks a batch that records the capacities of the voters, and executes it in the model.
     fn execute_capacities(
         &mut self,
         event: &Event<'_>,
         index: Index,
         mut capacities: BTreeMap<NodeId, Capacity>,
     ) -> Result<(), String> {
-        let voters = event.ghost.epochs().range_at_index(index).draft.members.clone();
+        let voters = event.ghost.epochs().range_at_index(index).spec.members.clone();
         for (id, capacity) in &capacities {
             if !voters.contains(id) || !self.announced.contains(&(*id, Capacity { is_left_out: false, ..*capacity })) {
                 return Err(format!(
@@ -281,7 +284,8 @@ impl ModelCheck {
                 ));
             }
         }
-        let counted = voters.into_iter().filter(|id| capacities.get(id).is_none_or(|it| !it.is_left_out)).collect();
+        let counted =
+            voters.into_iter().filter(|id| capacities.get(id).is_none_or(|capacity| !capacity.is_left_out)).collect();
         let quorums = &event.ghost.epochs().range_at_index(index).quorums;
         if !quorums.phase1(counted) || !quorums.phase2(counted) {
             return Err(format!("leaves so many voters out of the quota at {index} that the others lack a quorum"));
@@ -303,7 +307,7 @@ impl ModelCheck {
         requests: &[(u32, WriteKey)],
     ) -> Result<(), Mismatch> {
         let epochs = event.ghost.epochs();
-        let history_bytes = epochs.range_at_index(index).draft.history_bytes;
+        let history_bytes = epochs.range_at_index(index).spec.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
         let origin = event.cluster.node(id).map(|node| node.origin());
         let timestamp = timed_batch.and_then(Batch::timestamp);
@@ -319,8 +323,8 @@ impl ModelCheck {
             self.restored_revision = Some(Revision(first));
         }
         if has_log_time {
-            let (time, has_stepped) =
-                timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+            let (time, has_stepped) = timestamp
+                .map_or((UnixTime::UNKNOWN, false), |timestamp| (timestamp.time_of_day, timestamp.has_stepped));
             model.set_time_of_day(time, has_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }
@@ -383,7 +387,7 @@ impl ModelCheck {
                 else {
                     return Ok(());
                 };
-                let agrees = *payload == expected.1 || is_summary(payload, &expected.1) || asks_for_stream(request);
+                let agrees = *payload == expected.1 || is_summary(payload, &expected.1) || reads_change_stream(request);
                 if *revision != expected.0 || !agrees {
                     return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
                 }
@@ -393,8 +397,11 @@ impl ModelCheck {
                 let Some(request) = self.reads.get(&(id, connection, *tag)) else { return Ok(()) };
                 let is_valid_reply = |state: &State| {
                     self.model.read(state, request) == *payload
-                        || asks_for_stream(request)
-                        || self.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
+                        || reads_change_stream(request)
+                        || self
+                            .model
+                            .read_without_compacted_history(state, request)
+                            .is_some_and(|reply| reply == *payload)
                 };
                 let agrees = |state: &State| state.revision == *revision && is_valid_reply(&state.at(leader_time));
                 if !self.states_during(applied_range).any(agrees) {
@@ -410,7 +417,9 @@ impl ModelCheck {
                 rejection: rejection @ (Rejection::Full { .. } | Rejection::Alarm(_)),
             } => {
                 let request = match *request {
-                    RequestKey::Write(session, sequence) => self.writes.get(&(session, sequence)).map(|it| &it.request),
+                    RequestKey::Write(session, sequence) => {
+                        self.writes.get(&(session, sequence)).map(|write| &write.request)
+                    }
                     RequestKey::Tag(tag) => self.reads.get(&(id, connection, tag)),
                 };
                 let Some(request) = request else { return Ok(()) };
@@ -440,28 +449,29 @@ impl ModelCheck {
     }
 }
 
-/// The model has no stream of changes. The pages of the stream are checked when their archive is restored.
-fn asks_for_stream(request: &[u8]) -> bool {
+/// Whether a request reads the stream of changes for an archive. The model has no such stream, so its pages are checked
+/// when their archive is restored.
+fn reads_change_stream(request: &[u8]) -> bool {
     matches!(
         List::new(request).items().next(),
         Some(Operation::Backup(BackupRequest::Follow | BackupRequest::Read { .. }))
     )
 }
 
-/// Whether `brief` is the form of `reply` that a session keeps when it has no room for the whole reply.
-fn is_summary(brief: &[u8], reply: &[u8]) -> bool {
+/// Whether `summary` is what a session keeps of `reply` when it has no capacity for the whole reply.
+fn is_summary(summary: &[u8], reply: &[u8]) -> bool {
     let has_failed = |outcome: &OperationReply<'_>| matches!(outcome, OperationReply::Branch { succeeded: false, .. });
     let expected = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => ReplySummary::Done { succeeded: !outcomes.iter().any(has_failed) },
         _ => ReplySummary::Refused,
     };
-    Reply::decode(brief) == Ok(Reply::Summary(expected))
+    Reply::decode(summary) == Ok(Reply::Summary(expected))
 }
 
-fn describe_mismatch(request: &[u8], found: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
+fn describe_mismatch(request: &[u8], actual: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
     let text = |(revision, reply)| format!("{} at revision {revision}", cited(&Reply::decode(reply)));
     let request = request_text(request);
-    format!("answers `{request}` with {}; the model gives {}", text(found), text(expected))
+    format!("answers `{request}` with {}; the model gives {}", text(actual), text(expected))
 }
 
 /// Replaces each list of bytes in the `Debug` form of a value, such as `[107, 49]`, with a string, such as `"k1"`.
@@ -486,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_brief_reply_must_say_whether_the_conditions_held() {
+    fn a_reply_summary_must_say_whether_the_conditions_held() {
         let failed_transaction = [0, 6, 0, 0, 0, 0, 0];
         assert!(is_summary(&[2, 1, 0], &failed_transaction));
         assert!(!is_summary(&[2, 1, 1], &failed_transaction) && !is_summary(&[2, 0, 0], &failed_transaction));

@@ -3,8 +3,8 @@
 //! - A write is executed only if its caller owns the session and is authorized at the write's position in the log.
 //! - A member sends a reply, an event or a denial only if that response is correct in at least one of the states that
 //!   the member passes through in the step that sends it. So a watch gets no event after its member has applied a
-//!   revocation of the watcher's right. A follower may answer a waiting write after the step that has applied it,
-//!   because the leader's report of its index is late. The states of that step count too.
+//!   revocation of the watcher's permission. A follower may respond to a waiting write after the step that has applied
+//!   it, if the leader reports the write's index late. The states of that earlier step count too.
 //! - Only the owner of a session gets its stored replies, and only an authorized caller learns that the quota is
 //!   exceeded.
 //!
@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Permissions {
-    /// The requests that need a right, each with the member's applied index at the request's arrival.
+    /// The requests that need a permission, each with the member's applied index at the request's arrival.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
     /// For each member and write, the applied indexes of the latest step that has executed or repeated it.
     executions: BTreeMap<(NodeId, RequestKey), (Index, Index)>,
@@ -73,7 +73,7 @@ impl SessionOwners {
         request: &[u8],
     ) -> Option<&'c Caller> {
         let caller = callers.iter().find(|caller| {
-            state.verdict(caller.borrowed(), Action::Request(request)).is_ok()
+            state.authorize(caller.borrowed(), Action::Request(request)).is_ok()
                 && self.may_use(session, caller, (state, index))
         })?;
         if let (Some(session), Some(user)) = (session, state.user_id(caller.borrowed())) {
@@ -100,7 +100,7 @@ impl Permissions {
                     self.on_request(event, id, *connection, request, self.applied_before);
                 }
             }
-            // The member has discarded what it computed in this step.
+            // The member has detected memory corruption, and has discarded what it computed in this step.
             Kind::Stepped { outputs: [.., Output::Fence(Fault::Memory)], .. } => {}
             Kind::Stepped { id, outputs, .. } => {
                 self.check_permissions(event, id, (self.applied_before, event.applied(id)), outputs)?
@@ -119,7 +119,7 @@ impl Permissions {
         request: &ClientRequest,
         applied: Index,
     ) {
-        // A local connection comes from the member's own gateway. If such a request needs only a general right
+        // A local connection comes from the member's own gateway. If such a request needs only a cluster permission
         // (`Action::Use`) and is not an admin request, the member substitutes its own identity for the caller.
         let is_sent_as_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
         match action_of(&request.body) {
@@ -147,7 +147,7 @@ impl Permissions {
         // An operator's request is checked when it arrives.
         let mut states =
             model.states_during(if matches!(body, Body::Admin(_)) { (*arrived_at, range.1) } else { range });
-        let verdict = |state: &State, action| state.verdict(caller.borrowed(), action);
+        let verdict = |state: &State, action| state.authorize(caller.borrowed(), action);
         Some(match (body, response) {
             (_, ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. }) => {
                 states.any(|state| verdict(state, action) == Err(denial.kind()))
@@ -222,7 +222,7 @@ impl Permissions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{oracles::callers::certified, oracles::fixture::Fixture, world::logins::SETUP};
+    use crate::{oracles::callers::certified_caller, oracles::fixture::Fixture, world::logins::SETUP};
     use bytes::Bytes;
     use iosdb_core::{Nanos, Revision, Sequence, message::ReadMode};
     use iosdb_store::{Keys, Operation, Watch, encode};
@@ -231,16 +231,16 @@ mod tests {
     /// The last index of the backup from which the test's model starts.
     const RESTORED: Index = Index(2);
 
-    /// A model with the users of `SETUP`. Only `ada`, the user of client 1, has a right to `k0`, and owns `SESSION`.
+    /// A model with the users of `SETUP`. Only `ada`, the user of client 1, may access `k0`. That user owns `SESSION`.
     fn with_users() -> Fixture {
         let mut fixture = Fixture::new("");
         fixture.restore(RESTORED, &SETUP.map(|request| request.to_bytes()));
         let ModelCheck { model, owners, .. } = &mut fixture.model;
         let state = model.state();
         let put = encode(&[Operation::put(b"k0", b"")]).unwrap();
-        let callers = [certified(2), certified(1)];
+        let callers = [certified_caller(2), certified_caller(1)];
         assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
-        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
+        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &[certified_caller(0)], &put), None);
         assert_eq!(owners.authorized_caller((state, RESTORED), None, &callers[..1], &put), None);
         fixture
     }
@@ -251,7 +251,7 @@ mod tests {
         let mut permissions = Permissions::default();
         let id = NodeId(0);
         let connection = ConnectionId(0);
-        let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
+        let request = ClientRequest::new(1, body.clone()).by(certified_caller(client_id));
         let event = &fixture.event(Kind::Ended);
         permissions.on_request(event, id, connection, &request, RESTORED);
         let verdict = permissions.check_permissions(
@@ -270,7 +270,7 @@ mod tests {
         let revision = Revision(1);
         let session = SESSION;
         let sequence = Sequence(1);
-        for (body, answer) in [
+        for (body, response) in [
             (
                 Body::Read { mode: ReadMode::Stale, payload: get.clone() },
                 ClientResponse::Read { tag: 1, revision, payload: payload.clone() },
@@ -285,9 +285,9 @@ mod tests {
             ),
         ] {
             let denial =
-                ClientResponse::Rejected { request: answer.key(), rejection: Rejection::Denied(Denial::Forbidden) };
-            assert_eq!([1, 2].map(|client| fires(client, &body, &answer)), [false, true], "{answer}");
-            assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{answer}");
+                ClientResponse::Rejected { request: response.key(), rejection: Rejection::Denied(Denial::Forbidden) };
+            assert_eq!([1, 2].map(|client| fires(client, &body, &response)), [false, true], "{response}");
+            assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{response}");
         }
     }
 }

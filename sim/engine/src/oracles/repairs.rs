@@ -1,9 +1,9 @@
-//! A part of the oracle `liveness`: the *stable* members, whose faults have ended, repair themselves while clients are
-//! silent. They are done when
+//! A part of the oracle `liveness`: the *stable* members, whose faults have ended, must repair themselves while clients
+//! are idle. They are done when
 //! - a leader has been elected and may propose batches,
 //! - all stable members have the same commit index and have executed everything up to it,
-//! - all stable members have entered the last epoch, except for removed members, which have stopped,
-//! - every new disk that replaces a stable member automatically has got the vote,
+//! - all stable members have entered the last epoch, except for removed members, which have exited,
+//! - every new data directory that automatically replaces that of a stable member has become a voter,
 //! - no stable member has an incomplete log or an unreadable record, and
 //! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_FACTOR`).
 
@@ -18,7 +18,7 @@ use iosdb_core::{
     service::{Costs, Timed},
 };
 
-/// The longest time to live of a claim's lease.
+/// The longest TTL of the lease of a generated lock request.
 pub const LEASE_MAX: Nanos = Nanos::millis(1500);
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
@@ -38,8 +38,8 @@ impl Repairs {
         if !is_overdue {
             return Ok(());
         }
-        let why = pending.unwrap_or_else(|| "the time limit was too short".to_string());
-        event.violation(Oracle::Liveness, format!("the stable members did not repair themselves in time: {why}"))
+        let reason = pending.unwrap_or_else(|| "the time limit was too short".to_string());
+        event.violation(Oracle::Liveness, format!("the stable members did not repair themselves in time: {reason}"))
     }
 
     /// The result of the latest poll.
@@ -51,7 +51,7 @@ impl Repairs {
 /// Describes a repair that the stable members have not finished, if any.
 fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
     let leads = |status: &Status| status.role == ReportedRole::Leader;
-    if !event.members().filter_map(|process| process.node).any(|node| leads(&node.status())) {
+    if !event.members().filter_map(|member| member.node).any(|node| leads(&node.status())) {
         return Some("no member leads".to_string());
     }
     let leader = event.leader();
@@ -73,10 +73,11 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         let is_cut_off = leader.is_some_and(|leader| event.cluster.is_cut(leader.0, id.0));
         // Do not wait for login tokens to expire, which takes minutes.
         let has_only_tokens = event.scenario.workload.users && node.service().usage().leases == 0;
-        // Another service may always have a deadline. The oracle `wakeup` checks that it is met.
+        // A service other than the store may always have a deadline, so only the store's leases count. The oracle
+        // `wakeup` checks that deadlines are met.
         let has_leases = node.service().store().and_then(Timed::next_expiry).is_some() && !has_only_tokens;
         let awaits_vote = event.member(id).awaits_vote;
-        let why = if !is_cut_off && log_incomplete && node.votes() {
+        let problem = if !is_cut_off && log_incomplete && node.votes() {
             "has an incomplete log".to_string()
         } else if !is_cut_off && unknown > 0 {
             format!("has {unknown} unreadable records")
@@ -97,7 +98,7 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         } else {
             continue;
         };
-        return Some(format!("{id} {why}"));
+        return Some(format!("{id} {problem}"));
     }
     None
 }

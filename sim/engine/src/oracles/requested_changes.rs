@@ -1,7 +1,7 @@
-//! Checks the answers that an operator gets about a configuration change. The ghost knows which changes are chosen. A
+//! Checks the responses that an operator gets about a configuration change. The ghost knows which changes are chosen. A
 //! chosen change stays chosen, so these rules must hold under every fault:
 //!
-//! - If all requests for a change were refused, the change never takes effect.
+//! - If all requests for a change were rejected, the change never takes effect.
 //! - A change is shown as done only if its configuration is in force, and an entry of the new epoch is chosen.
 //!   Only then may the operator destroy the disks that have lost their votes.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
@@ -26,7 +26,7 @@ pub struct RequestedChanges(Vec<RequestedChange>);
 #[derive(Debug)]
 struct RequestedChange {
     change: Change,
-    unrefused_requests: u64,
+    unrejected_requests: u64,
 }
 
 impl RequestedChanges {
@@ -34,14 +34,14 @@ impl RequestedChanges {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::ChangeRequested(change) => match self.0.iter_mut().find(|requested| requested.change == *change) {
-                Some(requested) => requested.unrefused_requests += 1,
-                None => self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 1 }),
+                Some(requested) => requested.unrejected_requests += 1,
+                None => self.0.push(RequestedChange { change: change.clone(), unrejected_requests: 1 }),
             },
             Kind::Replied {
                 connection: OPERATOR, response: ClientResponse::Rejected { request, rejection }, ..
             } => {
                 if let (RequestKey::Tag(tag @ FIRST_TAG..), Rejection::NoChange(_)) = (request, rejection) {
-                    self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
+                    self.0[(tag - FIRST_TAG) as usize].unrejected_requests -= 1;
                 }
             }
             Kind::Audited { id, .. } => self.check_requested_changes(event, id)?,
@@ -55,7 +55,7 @@ impl RequestedChanges {
         FIRST_TAG + position.expect("the change has been requested") as u64
     }
 
-    /// Checks every requested change against a member's membership, the configuration that the member reports to operators.
+    /// Checks every requested change against the `Membership` that a member reports to operators.
     fn check_requested_changes(&self, event: &Event<'_>, id: NodeId) -> Verdict {
         let Some(node) = event.cluster.node(id) else { return Ok(()) };
         if self.0.is_empty() {
@@ -64,8 +64,8 @@ impl RequestedChanges {
         event.count(Oracle::Change);
         let membership = node.membership();
         let mut changes = self.0.iter();
-        if let Some((epoch, problem)) =
-            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&membership, event.ghost)?)))
+        if let Some((epoch, problem)) = changes
+            .find_map(|requested| Some((requested.change.epoch, requested.contradiction(&membership, event.ghost)?)))
         {
             return event.violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
         }
@@ -74,18 +74,19 @@ impl RequestedChanges {
 }
 
 impl RequestedChange {
+    /// Describes how the change's rejection or reported progress contradicts the ghost, if it does.
     fn contradiction(&self, membership: &Membership, ghost: &Ghost) -> Option<&'static str> {
-        let Self { change, unrefused_requests } = self;
+        let Self { change, unrejected_requests } = self;
         let chosen = ghost.epochs().range_of(change.epoch).ok().and_then(|epoch| epoch.change_digest);
         let has_taken_effect = chosen == Some(Batch::change(change).digest());
-        if has_taken_effect && *unrefused_requests == 0 {
+        if has_taken_effect && *unrejected_requests == 0 {
             return Some("was refused, and has taken effect");
         }
         match membership.progress_of(change) {
             ChangeProgress::Done => {
                 let epoch = ghost.epochs().range_of(membership.in_force.epoch).ok()?;
                 let is_safe = ghost.chosen_prefix() >= epoch.first;
-                (chosen.is_none() || epoch.draft != change.draft || !is_safe).then_some("is shown as done too early")
+                (chosen.is_none() || epoch.spec != change.draft || !is_safe).then_some("is shown as done too early")
             }
             ChangeProgress::Lost => (has_taken_effect || chosen.is_none()).then_some("is wrongly shown as lost"),
             ChangeProgress::Pending | ChangeProgress::Unknown => None,

@@ -1,8 +1,9 @@
-//! The oracle `roles`:
+//! The oracle `roles` checks that members respect their configured roles:
 //! - A reader starts no election.
-//! - A leader hands over by itself only to a better role. If it leads again although the successor had the best role,
-//!   that member has failed, and the next handover to it waits.
-//! - A leader does not stay while a healthy member with a better role is ready, once every wait is over.
+//! - A leader transfers leadership on its own initiative (a *handover*) only to a member with a better role. If it
+//!   becomes leader again although its successor had the best role, then that successor has failed, and the leader must
+//!   wait before the next handover to it.
+//! - Once every such wait is over, a leader does not keep leading while a healthy member with a better role is ready.
 //!
 //! Waits are measured on the leader's own clock.
 
@@ -18,28 +19,29 @@ use std::collections::BTreeMap;
 pub struct Roles {
     /// Empty in a scenario without roles.
     members: Vec<Member>,
-    /// How often each member has led or was asked to. Its wait has doubled less often.
+    /// How often each member has led, or was the target of a handover. The wait before a handover to that member has
+    /// doubled at most one time fewer than this.
     terms: BTreeMap<(Epoch, NodeId), u32>,
     /// The leader's commit index at the previous sample.
     commit_index: Index,
 }
 
-/// What one run of a process has done.
+/// What the current process of a member has done. Times are on the member's own clock.
 #[derive(Clone, Debug, Default)]
 struct Member {
     now: Time,
-    /// When it last became the leader, or began a handover.
+    /// When the member last became the leader, or began a handover.
     acted_at: Time,
     handovers: BTreeMap<(Epoch, NodeId), Time>,
-    /// Since when it has led although it should hand over.
+    /// Since when the member has led although it should hand over.
     overdue_since: Option<Time>,
 }
 
 impl Roles {
     pub fn new(scenario: &Scenario) -> Self {
         let configurations = scenario.configurations().expect("the scenario has been checked");
-        let has_roles =
-            !scenario.cluster.roles.is_empty() || configurations.iter().any(|it| !it.spec().roles.is_empty());
+        let has_roles = !scenario.cluster.roles.is_empty()
+            || configurations.iter().any(|configuration| !configuration.spec().roles.is_empty());
         let members = vec![Member::default(); if has_roles { scenario.cluster.nodes.into() } else { 0 }];
         Self { members, ..Self::default() }
     }
@@ -51,11 +53,11 @@ impl Roles {
             Kind::Starts(id) => self.members[usize::from(id.0)] = Member::default(),
             Kind::StepBegins { id, local_time, .. } => self.members[usize::from(id.0)].now = local_time,
             Kind::NodeEvent { id, node_event } => {
-                return event.cluster.node(id).map_or(Ok(()), |it| self.on_node_event(event, it, node_event));
+                return event.cluster.node(id).map_or(Ok(()), |node| self.on_node_event(event, node, node_event));
             }
             Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
                 let is_reader =
-                    event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == ConfiguredRole::Reader);
+                    event.cluster.node(id).is_some_and(|node| node.configuration().role(id) == ConfiguredRole::Reader);
                 sometimes!(event.tally(), ReaderRespondsToWrite, is_reader);
             }
             Kind::Sample { .. } => return self.check_leader(event),
@@ -88,10 +90,11 @@ impl Roles {
                 *terms += 1;
                 member.acted_at = member.now;
                 member.overdue_since = None;
-                let elapsed = member.handovers.insert((epoch, to), member.now).map(|at| member.now.since(at));
+                let elapsed =
+                    member.handovers.insert((epoch, to), member.now).map(|previous| member.now.since(previous));
                 let is_best =
-                    configuration.members().iter().all(|it| configuration.role(*it) >= configuration.role(to));
-                match elapsed.filter(|elapsed| is_best && *elapsed < first_wait(event)) {
+                    configuration.members().iter().all(|other| configuration.role(*other) >= configuration.role(to));
+                match elapsed.filter(|elapsed| is_best && *elapsed < initial_handover_wait(event)) {
                     _ if configuration.role(to) >= role => format!("{id} hands over to {to}, whose role is no better"),
                     Some(elapsed) => format!("{id} hands over to {to} again after only {elapsed}"),
                     None => return Ok(()),
@@ -106,11 +109,12 @@ impl Roles {
         let leader = event.leader().and_then(|id| event.cluster.node(id));
         let better = leader.and_then(|leader| self.better_member(event, leader));
         for (id, member) in (0..).map(NodeId).zip(&mut self.members) {
-            let Some(better) = better.filter(|_| leader.is_some_and(|it| it.id() == id)) else {
+            let Some(better) = better.filter(|_| leader.is_some_and(|node| node.id() == id)) else {
                 member.overdue_since = None;
                 continue;
             };
-            // Half of the time for an election remains, and that of a lease, which a restarted member must wait for.
+            // The bound is the election bound without half of its election attempts. It still includes the duration of
+            // a lease, for which a restarted member must wait.
             let availability = event.availability();
             let bound = Nanos(availability.election_bound(event.scenario).0 - availability.step().times(4).0);
             if member.now.since(*member.overdue_since.get_or_insert(member.now)) > bound {
@@ -130,9 +134,9 @@ impl Roles {
         let healthy = availability.healthy_set(event.now - availability.step());
         let is_ready = |id: &NodeId| {
             event.cluster.node(*id).is_some_and(|node| {
-                let own = node.status();
-                (own.view, own.leader) == (status.view, Some(status.node))
-                    && own.commit_index >= earlier_commit_index
+                let member_status = node.status();
+                (member_status.view, member_status.leader) == (status.view, Some(status.node))
+                    && member_status.commit_index >= earlier_commit_index
                     && healthy.without(*id).iter().all(|peer| node.is_linked(peer))
             })
         };
@@ -145,13 +149,14 @@ impl Roles {
         let Member { now, acted_at, .. } = self.members[usize::from(status.node.0)];
         let has_waited = |id: NodeId| {
             let doublings = self.terms.get(&(leader.epoch(), id)).map_or(0, |terms| terms - 1);
-            now.since(acted_at) >= first_wait(event).times(1 << doublings.min(16))
+            now.since(acted_at) >= initial_handover_wait(event).times(1 << doublings.min(16))
         };
         ready.iter().find(|id| configuration.role(*id) < configuration.role(status.node) && has_waited(*id))
     }
 }
 
-fn first_wait(event: &Event<'_>) -> Nanos {
+/// The wait before the first repetition of a handover. It doubles with each further one.
+fn initial_handover_wait(event: &Event<'_>) -> Nanos {
     event.scenario.cluster.options.durations.handover_wait
 }
 
@@ -172,7 +177,7 @@ mod tests {
         };
         assert_eq!([2, 3].map(|id| is_allowed(id, 0, NodeEvent::PreVoteStarted { view: View::ZERO })), [true, false]);
         assert_eq!(
-            [0, 30, 59].map(|at| is_allowed(1, at, NodeEvent::HandingOver { to: NodeId(0) })),
+            [0, 30, 59].map(|seconds| is_allowed(1, seconds, NodeEvent::HandingOver { to: NodeId(0) })),
             [true, true, false]
         );
         assert!(!is_allowed(1, 0, NodeEvent::HandingOver { to: NodeId(2) }));

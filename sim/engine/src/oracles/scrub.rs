@@ -1,4 +1,4 @@
-//! The oracle `scrub`: a running member finds the damage on its disk, and reports no other.
+//! The oracle `scrub`: a running member finds the corruption on its disk, and reports none on an intact disk.
 
 use super::{Event, Kind, Verdict};
 use crate::{
@@ -17,7 +17,7 @@ pub struct Scrubbers(Vec<Scrubber>);
 struct Scrubber {
     /// Whether the node found nothing missing when it started.
     has_opened_intact: bool,
-    /// The number of passes by which the scrubber must have found the latest rot.
+    /// The number of completed passes at which the scrubber must have found the latest bit rot.
     clean_after_passes: Option<u64>,
 }
 
@@ -33,7 +33,7 @@ impl Scrubbers {
                 self.0[usize::from(id.0)] =
                     Scrubber { has_opened_intact: is_intact(recovered), clean_after_passes: None }
             }
-            Kind::Rotted(id) => self.expect_scrub(event, id),
+            Kind::DiskCorrupted(id) => self.expect_scrub(event, id),
             Kind::Audited { id, config, was_ever_corrupted } => {
                 self.check_scrubber(event, id, config, was_ever_corrupted)?
             }
@@ -42,15 +42,18 @@ impl Scrubbers {
         Ok(())
     }
 
-    /// Called after the disk of a member has rotted. The pass in progress may miss the damage, but the next one not.
+    /// Called after bit rot on a member's disk. The pass in progress may miss the corruption, but the next pass must
+    /// find it.
     fn expect_scrub(&mut self, event: &Event<'_>, id: NodeId) {
         let scrubber = &mut self.0[usize::from(id.0)];
-        // During a repair, the rot may have hit an unfinished snapshot, which no pass reads.
-        let status = event.cluster.node(id).map(|node| node.scrub_status()).filter(|it| it.unrepaired.is_none());
+        // During a repair, the bit rot may have hit an unfinished snapshot, which no pass reads.
+        let status =
+            event.cluster.node(id).map(|node| node.scrub_status()).filter(|status| status.unrepaired.is_none());
         scrubber.clean_after_passes = status.map(|status| status.passes + 2);
     }
 
-    /// Checks that a member reports no damage without a cause, and that a restart would find none that it has missed.
+    /// Checks that a member reports no corruption without a cause, and that a restart would find none that the scrubber
+    /// has missed.
     #[inline(never)]
     fn check_scrubber(
         &mut self,

@@ -1,28 +1,28 @@
-//! The oracle `survival` compares what the loss of a zone does with what [`Layout::fate`] says, and so `ios quorum`.
-//! A zone is lost while all its members are down.
+//! The oracle `survival` compares the effect of the loss of a zone with the prediction of [`Layout::fate`], which is
+//! what `ios quorum` shows. A zone is lost while all its members are down.
 //!
-//! | the function says | the run must show |
+//! | the prediction | the run must show |
 //! | --- | --- |
-//! | goes on | a leader with a quorum, within the bound of `availability` |
-//! | stops once it needs a new leader | no candidacy that begins after the loss succeeds |
-//! | stops | no write that begins after the loss succeeds |
-//! | without loss | a recovery from the other disks has all that was chosen |
+//! | the cluster continues | a leader with a quorum, within the bound of `availability` |
+//! | it stops once it needs a new leader | no candidacy that begins after the loss succeeds |
+//! | it stops | no write that begins after the loss succeeds |
+//! | no writes are lost | a recovery from the other disks has everything that was chosen |
 //!
-//! A write may belong to any epoch so far, so a claim counts only if it holds for each of them.
+//! A write may belong to any epoch so far, so a prediction counts only if it holds for each of them.
 
 use super::{Event, Kind, Verdict};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario};
 use iosdb_checker::history::{CommandReply, Outcome};
-use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeEvent, NodeSet, Progress, Time, View};
+use iosdb_core::{Configuration, Epoch, Index, Layout, LossImpact, NodeEvent, NodeSet, Progress, Time, View};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Survival {
     zones: Vec<(String, NodeSet)>,
     down: NodeSet,
-    /// In the order of their beginnings.
+    /// All losses of zones, in the order in which they began.
     pub losses: Vec<ZoneLoss>,
-    /// The members of a lost zone, without whose disks no recovery has been tried yet.
+    /// The members of a lost zone, until the run has tried a recovery without their disks.
     pub unrecovered: Option<NodeSet>,
     candidacies: BTreeMap<View, Time>,
 }
@@ -32,16 +32,16 @@ pub struct ZoneLoss {
     pub zone: String,
     members: NodeSet,
     pub from: Time,
-    /// When its first member has started again.
+    /// When the first of the zone's members started again.
     pub until: Option<Time>,
 }
 
-/// The fate in each epoch so far.
-fn fates<'a>(event: &Event<'a>, lost: NodeSet) -> impl Iterator<Item = Fate> + 'a {
+/// The predicted effect of losing the members `lost`, for each epoch so far.
+fn fates<'a>(event: &Event<'a>, lost: NodeSet) -> impl Iterator<Item = LossImpact> + 'a {
     let epochs = event.ghost.epochs();
     (0..=epochs.last().0).map(move |epoch| {
-        let draft = epochs.range_of(Epoch(epoch)).expect("the epoch has begun").draft.clone();
-        Layout::new(Configuration::new(draft).expect("the scenario is not unsafe"), []).fate(lost)
+        let spec = epochs.range_of(Epoch(epoch)).expect("the epoch has begun").spec.clone();
+        Layout::new(Configuration::new(spec).expect("the scenario is not unsafe"), []).impact(lost)
     })
 }
 
@@ -99,19 +99,22 @@ impl Survival {
         self.losses.iter().filter(|loss| loss.until.is_none())
     }
 
-    /// Something has succeeded that began at `began`, and that a fate rules out. One that stops writes may still allow
-    /// an election, as with `all-in`.
-    fn check_success(&self, event: &Event<'_>, began: Time, excluded_by: Progress, what: &str) -> Verdict {
+    /// Checks a write or an election that began at `began` and has succeeded, which the prediction `excluded_by` rules
+    /// out. The prediction must match exactly, because a loss that stops writes may still allow an election, as with
+    /// the quorum system `all-in`.
+    fn check_success(&self, event: &Event<'_>, began: Time, excluded_by: Progress, description: &str) -> Verdict {
         for ZoneLoss { zone, members, .. } in self.ongoing().filter(|loss| loss.from < began) {
             event.count(Oracle::Survival);
             if fates(event, *members).all(|fate| fate.progress == excluded_by) {
-                return event.violation(Oracle::Survival, format!("{what} without {zone}, which should be impossible"));
+                return event
+                    .violation(Oracle::Survival, format!("{description} without {zone}, which should be impossible"));
             }
         }
         Ok(())
     }
 
-    /// Members that other faults disturb count as lost too.
+    /// Checks that the cluster has a leader if the prediction says that it continues. Members that other faults disturb
+    /// count as lost too.
     fn check_leader(&self, event: &Event<'_>) -> Verdict {
         let Some(ZoneLoss { zone, members, from, .. }) = self.ongoing().next() else { return Ok(()) };
         let availability = event.availability();
@@ -120,11 +123,12 @@ impl Survival {
             return Ok(());
         }
         let layout = Layout::new(availability.latest_configuration().clone(), []);
-        let goes_on =
-            layout.fate(layout.members().difference(availability.undisturbed_set(event.now - bound))).goes_on();
+        let goes_on = layout
+            .impact(layout.members().difference(availability.undisturbed_set(event.now - bound)))
+            .stays_available();
         event.count(Oracle::Survival);
         sometimes!(event.tally(), ZoneLossSurvived, goes_on);
-        sometimes!(event.tally(), ZoneLossStops, !layout.fate(*members).goes_on());
+        sometimes!(event.tally(), ZoneLossStops, !layout.impact(*members).stays_available());
         if goes_on && event.now.since(availability.led_at()) > bound {
             let text = format!("the cluster should go on without {zone}, but nobody has led for {bound}");
             return event.violation(Oracle::Survival, text);
@@ -158,8 +162,8 @@ mod tests {
         lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
         fixture.now = Time::ZERO + Nanos::secs(60);
         let position = fixture.history.invoke(1, 0, vec![StoreCommand::Delete { key: Data::default() }]);
-        let answers = vec![CommandReply::Deleted { found: true }];
-        fixture.history.end(2, position, Outcome::Done { revision: None, answers });
+        let replies = vec![CommandReply::Deleted { found: true }];
+        fixture.history.end(2, position, Outcome::Done { revision: None, answers: replies });
         fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);
         let id = NodeId(2);
         let view = View { round: 1, node: NodeId(2) };

@@ -11,15 +11,16 @@ use iosdb_core::{
 /// The connection that carries an operator's commands; it belongs to no client.
 pub const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
 
-/// Whether a connection of a node belongs to its gateway.
+/// Whether a connection of a node belongs to the node's own gateway.
 pub fn is_gateway(connection: ConnectionId) -> bool {
     connection.is_local() && connection != OPERATOR
 }
 
-/// The cluster at the moment of an event.
+/// A read-only view of the cluster at the time of an event.
 pub trait ClusterView {
     fn member(&self, id: NodeId) -> Member<'_>;
-    /// `None` while the member is down. Cheaper than [`ClusterView::member`], whose other fields it does not compute.
+    /// The member's node, or `None` while it is down. Cheaper than [`ClusterView::member`], which also computes the
+    /// other fields.
     fn node(&self, id: NodeId) -> Option<&Node<AnyService>> {
         self.member(id).node
     }
@@ -29,7 +30,7 @@ pub trait ClusterView {
     fn is_disk_idle(&self, id: NodeId) -> bool;
     fn disk(&self, id: NodeId) -> Box<dyn ReadDisk + '_>;
     /// Whether the link between two endpoints of the network is blocked or clogged in either direction.
-    fn is_cut(&self, one: u8, other: u8) -> bool;
+    fn is_cut(&self, first: u8, second: u8) -> bool;
     fn client(&self, client: u8) -> &Client;
     /// Whether the client of a native connection is paused. `None` if it no longer uses the connection.
     fn is_client_paused(&self, connection: ConnectionId) -> Option<bool>;
@@ -42,6 +43,7 @@ pub trait ClusterView {
     fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord>;
 }
 
+/// The state of one member's process and machine.
 #[derive(Clone, Copy)]
 pub struct Member<'a> {
     pub id: NodeId,
@@ -55,15 +57,15 @@ pub struct Member<'a> {
     /// Whether an orderly shutdown was requested.
     pub is_stopping: bool,
     pub has_flipped_bit: bool,
-    /// Whether the member has a new disk that is to get the vote of the old one automatically.
+    /// Whether the member has a new data directory that is to take over the vote of the old one automatically.
     pub awaits_vote: bool,
     /// Whether a fault affects the member's machine, other than by `disk_delay`.
     pub is_impaired: bool,
-    /// What a fault adds to each disk operation.
+    /// The delay that a fault adds to each disk operation.
     pub disk_delay: iosdb_core::Nanos,
-    /// The rate to which a fault limits the member's links, or 0.
+    /// The rate in bytes per second to which a fault limits the member's links, or 0 for no limit.
     pub link_throttle: u64,
-    /// The rate to which a fault limits the member's disk, or 0.
+    /// The rate in bytes per second to which a fault limits the member's disk, or 0 for no limit.
     pub disk_throttle: u64,
 }
 
@@ -95,6 +97,7 @@ pub enum Origin {
     Load,
     /// A probe that checks whether service is normal after a load.
     Probe,
-    /// What a request outside the history, or the end of a lease, did to keys of the history, at this revision.
+    /// A change to keys of the history at this revision, made by a request outside the history or by the expiry of a
+    /// lease.
     Outside(Revision),
 }

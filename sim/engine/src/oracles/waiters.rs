@@ -3,13 +3,14 @@
 //! | waiter | awaited event | required reaction | bound in election timeouts |
 //! | --- | --- | --- | --- |
 //! | a watch | a key of the watch has changed | the client gets the event | 1 |
-//! | a claim with n permits | its key is among the queue's n oldest | the client gets a permit or reads the queue | 1 |
-//! | an elected claim | the application gives it a new value | the client sends that value | 1 |
+//! | a lock request, n permits | its key is among the n oldest | the client gets a permit or reads the queue | 1 |
+//! | an election's leader | the application gives it a new value | the client sends that value | 1 |
 //! | an observer | the election has a new leader or a new value | the observer reads the election's leader | 1 |
-//! | the users of a lease | the lease's time is up | the cluster's leader proposes the batch that ends it | 2 |
+//! | the users of a lease | the lease's TTL has passed | the cluster's leader proposes the batch that expires it | 2 |
 //! | an operator | a change of the configuration is committed | the leader takes its next step to end the epoch | 2 |
 //!
-//! A *claim* is a client's attempt to obtain a lock, a permit of a semaphore, or the leadership of an election.
+//! A *lock request* is a client's attempt to obtain a lock, a permit of a semaphore, or the leadership of an election.
+//! It has a key in the queue of that lock.
 //!
 //! The bounds are short because each rule covers only the wake-up itself, during which no request is pending. The
 //! oracle `availability` bounds the duration of the requests that follow.
@@ -17,24 +18,24 @@
 //! # Why correct code never violates the rules for clients
 //! The *path* of a client is the client, its connections, and the members at their ends. Waiting time counts only while
 //! the client runs, every message on the path is timely, and every member on the path is undisturbed and has executed
-//! the change. Such a member either refuses the watch, or sends the event in the same iteration of its event loop. At
+//! the change. Such a member either rejects the watch, or sends the event in the same iteration of its event loop. At
 //! worst the client must first open the watch, or consume earlier events and return their flow-control credit. That
-//! takes only a few timely messages. A refusal or a closed connection makes the client back off, so counting resumes
+//! takes only a few timely messages. A rejection or a closed connection makes the client back off, so counting resumes
 //! only after the longest backoff. Waiting time does not count while the client uses a connection that has lost a
 //! message, because the lost message may have been the one that opens the watch or returns credit.
 //!
-//! A recipe (a claim or an observer) without a pending request has a watch that starts at the revision after its last
-//! read. If a claim's key has become one of the n oldest since that read, then a watched key ahead of it in the queue
-//! must have been deleted. If an election's leader has changed since an observer's read, then the watched key must have
-//! changed too. Either event makes the recipe send a request.
+//! A recipe (a lock request or an observer) without a pending request has a watch that starts at the revision after its
+//! last read. If the key of a lock request has become one of the n oldest since that read, then a watched key ahead of
+//! it in the queue must have been deleted. If an election's leader has changed since an observer's read, then the
+//! watched key must have changed too. Either event makes the recipe send a request.
 //!
 //! # Why correct code never violates the rules for the leader
 //! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
 //! its disk is idle. Then the leader needs no other member for its next step. Only a transfer of leadership holds that
 //! step back, for at most one election timeout after an operator's request.
 //!
-//! The TTL of a lease counts from the execution of its refresh, and not from the log time of that batch. So a lease's
-//! time is up only when that holds for the batch that the leader has executed with the longest delay.
+//! The TTL of a lease counts from the execution of its refresh, and not from the log time of that batch. The oracle
+//! does not track that delay for each batch. It assumes the longest delay with which the leader has executed any batch.
 
 use super::{Event, Kind, Verdict, WorkloadState, availability::is_timely};
 use crate::{oracle::Oracle, rate::limits_resources, scenario::Scenario};
@@ -46,7 +47,7 @@ use iosdb_core::{
 };
 use std::collections::BTreeMap;
 
-/// The longest time that a client takes to consume an answer.
+/// The longest time that a client takes to consume a response.
 pub const CONSUME_DELAY_MAX: Nanos = Nanos::millis(20);
 
 /// How long a leader may stay idle while it has work, in election timeouts.
@@ -93,7 +94,7 @@ pub enum Waiter {
 /// recipe's requests and retries, so that the oracle sees a new wait after each attempt of the recipe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecipeWait {
-    /// The claim with this id has reached the front of the queue.
+    /// The lock request with this id has reached the front of the queue.
     LockRequest { id: u64, attempts_ended: u64 },
     /// The observer has not reported the current state of the election.
     Observer { attempts_ended: u64 },
@@ -102,9 +103,9 @@ pub enum RecipeWait {
 /// What the watches and recipes of a client wait for.
 #[derive(Default)]
 pub struct ClientWaits {
-    /// Whether the client has a watch, observes an election, or has a claim in the queue.
+    /// Whether the client has a watch, observes an election, or has a lock request in a queue.
     pub has_waiter: bool,
-    /// Whether a refresh of a claim's lease is unanswered.
+    /// Whether a refresh of a lock request's lease is still waiting for its response.
     pub is_refreshing: bool,
     /// The waiters whose awaited event has happened.
     pub waiters: Vec<Waiter>,
@@ -143,8 +144,8 @@ impl Waiters {
             Kind::ClientStepped { client, outputs } => {
                 outputs.iter().for_each(|output| self.on_client_output(client, output, event.now))
             }
-            Kind::ClientFrameRouted { client, arrives_at: Some(at), .. } if !is_timely(event, at) => {
-                self.disturb(client, at)
+            Kind::ClientFrameRouted { client, arrives_at: Some(arrival), .. } if !is_timely(event, arrival) => {
+                self.disturb(client, arrival)
             }
             Kind::ClientFrameRouted { client, member, arrives_at: None, connections } => {
                 self.paths[usize::from(client)].first_intact_connection[usize::from(member.0)] = connections
@@ -243,9 +244,9 @@ impl Waiters {
         let waits: Vec<Wait> = client.waiters.into_iter().map(wait_of).collect();
         let bound = event.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
         let is_overdue = |wait: &&Wait| {
-            // A client cannot obtain a claim while a refresh of the claim's lease is unanswered.
+            // A client cannot obtain a lock while a refresh of the lock's lease is still waiting for its response.
             let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && client.is_refreshing;
-            !is_refreshing && wait.executed_at.is_some_and(|at| now.since(at) > bound)
+            !is_refreshing && wait.executed_at.is_some_and(|executed_at| now.since(executed_at) > bound)
         };
         let overdue = waits.iter().find(is_overdue).copied();
         self.paths[usize::from(client_id)].waits = waits;
@@ -254,13 +255,13 @@ impl Waiters {
         }
         event.count(Oracle::Wakeup);
         let Some(Wait { waiter, revision, .. }) = overdue else { return Ok(()) };
-        let what = match waiter {
+        let missed_event = match waiter {
             Waiter::Watch { next, .. } => format!("its watch from revision {next} has an event"),
             Waiter::Recipe(RecipeWait::LockRequest { .. }) => "it is the turn of its claim".to_string(),
             Waiter::Recipe(RecipeWait::Observer { .. }) => "the election has changed".to_string(),
         };
         let text = format!(
-            "c{client_id} has not learned that {what}, although its path was healthy for {bound} after revision \
+            "c{client_id} has not learned that {missed_event}, although its path was healthy for {bound} after revision \
              {revision}"
         );
         event.violation(Oracle::Wakeup, text)
@@ -307,19 +308,19 @@ impl Waiters {
     fn check_idle_leader(&mut self, event: &Event<'_>, now: Time) -> Verdict {
         let Some(leader) = self.leader else { return Ok(()) };
         let Leader { id, view, last_proposed, idle_since } = leader;
-        let process = event.member(id);
+        let member = event.member(id);
         let timeout = event.scenario.cluster.options.election_timeout;
-        let is_idle = !process.is_stopping
+        let is_idle = !member.is_stopping
             && event.availability().undisturbed_since(id) + timeout < now
             && event.cluster.is_disk_idle(id);
         let leads = |status: Status| (status.role, status.view) == (ReportedRole::Leader, view);
-        let node = process.node.filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
+        let node = member.node.filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
         let local_now = event.cluster.local_time(id);
         let idle_since = node.map(|_| idle_since.unwrap_or(local_now));
         self.leader = Some(Leader { idle_since, ..leader });
         let Some((node, idle_since)) = node.zip(idle_since) else { return Ok(()) };
         let has_executed_all = node.applied() >= event.ghost.chosen_prefix();
-        let (due_after, what) = match node.service().next_expiry() {
+        let (due_after, pending_work) = match node.service().next_expiry() {
             _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Nanos::ZERO, "its epoch had to end"),
             Some(expiry) => {
                 let by_log_time = expiry.since(node.status().log_time);
@@ -330,7 +331,8 @@ impl Waiters {
         event.count(Oracle::Wakeup);
         let bound = timeout.times(IDLE_LEADER_TIMEOUTS);
         if local_now.since(idle_since) > due_after + bound {
-            return event.violation(Oracle::Wakeup, format!("the leader {id} was idle for {bound} although {what}"));
+            return event
+                .violation(Oracle::Wakeup, format!("the leader {id} was idle for {bound} although {pending_work}"));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! A part of the oracle `model`, which takes the time of each batch on trust. Here that time is checked:
-//! - It is the true time while all clocks are right, or once the leader has read a majority of right clocks.
-//! - A batch reports a step of the time since its leader's previous batch.
+//! A part of the oracle `model`. The store model trusts the time of day in each batch, so this module checks that time:
+//! - It is the true time while all clocks are correct, or once the leader has read correct clocks of a majority.
+//! - If the time of day has jumped (a *step*) since the leader's previous batch, the batch reports that.
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::Oracle;
@@ -12,26 +12,28 @@ use std::collections::BTreeMap;
 
 /// The true time of day at the start of a run, in January 2027.
 pub const START: Nanos = Nanos::secs(1_800_000_000);
-/// The error of a clock that counts as right.
+/// The largest error of a clock that still counts as correct.
 pub const JITTER: Nanos = Nanos::millis(40);
-/// A slower reading of a clock only bounds its error.
+/// The longest round trip with which a reading of a peer's clock counts. A slower reading only bounds the clock's
+/// error.
 const FAST_ROUND_TRIP: Nanos = Nanos::millis(500);
-/// Moves below [`UnixTime::TOLERANCE`] are not reported, and several may lie between two batches.
+/// A jump of at least this size must be reported. Jumps below [`UnixTime::TOLERANCE`] are not reported, and several of
+/// them may lie between two batches, so this is much larger.
 const CERTAIN_STEP: Nanos = Nanos::secs(10);
 
 #[derive(Debug, Default)]
 pub struct ClockCheck {
     proposals: BTreeMap<Digest, Proposal>,
-    /// How far each member's monotonic clock was ahead of the simulated time at first.
+    /// How far each member's monotonic clock was ahead of the simulated time at its first step.
     first_offsets: BTreeMap<NodeId, i128>,
     /// The members whose monotonic clocks have ever drifted.
     drifted: NodeSet,
-    /// Those, and the members whose time of day has ever been wrong.
+    /// The members in `drifted`, and the members whose time of day has ever been wrong.
     wrong: NodeSet,
-    /// The peers whose clocks each member has read quickly since its start.
+    /// For each member, the peers whose clocks it has read within [`FAST_ROUND_TRIP`] since its start.
     read: BTreeMap<NodeId, NodeSet>,
     applied: Index,
-    /// The batch at that index, if it has a time.
+    /// The proposal and the time of day of the batch at `applied`, if that batch has a time.
     previous: Option<(Proposal, UnixTime)>,
 }
 
@@ -50,8 +52,9 @@ impl ClockCheck {
         match event.kind {
             Kind::Starts(id) => _ = self.read.remove(&id),
             Kind::StepBegins { id, local_time, input: Input::Peer { from, message: PeerMessage::Clock(reading) } } => {
-                let is_fast = |sent| sent <= local_time && local_time.since(sent) <= FAST_ROUND_TRIP;
-                if reading.echo.is_some_and(is_fast) && event.cluster.node(id).is_some_and(|it| it.is_linked(*from)) {
+                let is_fast = |sent_at| sent_at <= local_time && local_time.since(sent_at) <= FAST_ROUND_TRIP;
+                if reading.echo.is_some_and(is_fast) && event.cluster.node(id).is_some_and(|node| node.is_linked(*from))
+                {
                     self.read.entry(id).or_default().insert(*from);
                 }
             }
@@ -94,25 +97,27 @@ impl ClockCheck {
         Ok(())
     }
 
+    /// Whether the leader of `view` must know the true time of day.
     fn knows_time(&self, event: &Event<'_>, view: View) -> bool {
-        let right = self.read.get(&view.node).copied().unwrap_or_default().with(view.node).difference(self.wrong);
-        let is_majority = |voters: NodeSet| 2 * voters.intersection(right).len() > voters.len();
+        let correct = self.read.get(&view.node).copied().unwrap_or_default().with(view.node).difference(self.wrong);
+        let is_majority = |voters: NodeSet| 2 * voters.intersection(correct).len() > voters.len();
         self.wrong.is_empty()
             || !self.drifted.contains(view.node)
-                && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(epoch.draft.voters()))
+                && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(epoch.spec.voters()))
     }
 
     fn check_batch(&mut self, event: &Event<'_>, digest: Digest, timestamp: Option<Timestamp>) -> Verdict {
         let previous = self.previous.take();
         let has_time = digest != Batch::noop().digest() && !event.ghost.epochs().is_change(digest);
         let Some(&proposal) = self.proposals.get(&digest).filter(|_| has_time) else { return Ok(()) };
-        let (time, has_stepped) = timestamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+        let (time, has_stepped) =
+            timestamp.map_or((UnixTime::UNKNOWN, false), |timestamp| (timestamp.time_of_day, timestamp.has_stepped));
         self.previous = time.is_known().then_some((proposal, time));
-        let is_off = |expected: UnixTime, by: Nanos| expected.since(time).max(time.since(expected)) > by;
+        let is_off = |expected: UnixTime, tolerance: Nanos| expected.since(time).max(time.since(expected)) > tolerance;
         let leader = proposal.view.node;
         let index = self.applied;
-        if let Some(truth) = proposal.true_time.filter(|truth| is_off(*truth, UnixTime::TOLERANCE)) {
-            let text = format!("{leader} gives index {index} the time {time}, although most clocks show {truth}");
+        if let Some(true_time) = proposal.true_time.filter(|true_time| is_off(*true_time, UnixTime::TOLERANCE)) {
+            let text = format!("{leader} gives index {index} the time {time}, although most clocks show {true_time}");
             return event.violation(Oracle::Model, text);
         }
         if let Some((earlier, before)) = previous.filter(|(earlier, _)| earlier.view == proposal.view)

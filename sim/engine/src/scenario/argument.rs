@@ -45,6 +45,7 @@ pub(crate) trait Argument {
 /// The member that a fault applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
+    /// The member with this id.
     Node(NodeId),
     /// The leader with the highest view at the time when the plan line runs. If there is no leader, the line has no
     /// effect and does not count as fired.
@@ -219,10 +220,10 @@ pub(crate) trait Keyword: Copy + PartialEq + 'static {
 
 impl<T: Keyword> Argument for T {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        let word = rest.next(&format!("a {}", Self::WHAT))?;
-        let found = Self::WORDS.iter().find(|(known, _)| *known == word);
+        let token = rest.next(&format!("a {}", Self::WHAT))?;
+        let found = Self::WORDS.iter().find(|(known, _)| *known == token);
         let names = || Self::WORDS.iter().map(|(name, _)| *name).collect::<Vec<_>>();
-        found.map(|(_, value)| *value).ok_or_else(|| unknown_token(Self::WHAT, word, names()))
+        found.map(|(_, value)| *value).ok_or_else(|| unknown_token(Self::WHAT, token, names()))
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -234,7 +235,7 @@ impl<T: Keyword> Argument for T {
 impl Argument for Vec<(Endpoint, Endpoint)> {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut links = Vec::new();
-        while links.is_empty() || rest.peek().is_some_and(|word| !word.contains('=')) {
+        while links.is_empty() || rest.peek().is_some_and(|token| !token.contains('=')) {
             let link = rest.next("a link, such as n0>n1")?;
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
             links.push((Endpoint::parse(from)?, Endpoint::parse(to)?));
@@ -261,7 +262,9 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
 /// run heals the node. Without `gap` the pauses between repetitions are as long as the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FaultDuration {
+    /// How long each occurrence of the fault lasts; `None` if the fault does not end automatically.
     pub time: Option<Nanos>,
+    /// How the fault repeats; `None` if it occurs once.
     pub flap: Option<Flap>,
 }
 

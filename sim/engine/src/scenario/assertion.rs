@@ -1,4 +1,4 @@
-//! Assertions: what a request must return, and who must lead. `world/script/` waits for them.
+//! Assertions: what a request must return, and which member must lead. `world/script/` evaluates them.
 
 use super::{
     Action, Scenario,
@@ -19,24 +19,25 @@ pub struct Expectation {
     pub within: Option<Nanos>,
 }
 
+/// The result that an assertion expects of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expected {
     Ok,
-    /// Not acknowledged: not done, unknown, or still pending.
+    /// The request is not acknowledged: it is not done, has an unknown outcome, or is still pending.
     Fail,
     NotDone,
     Unknown,
     Missing,
-    /// All that the client prints, or the short result of the last command.
+    /// Either the complete text that the client prints, or the short result of the request's last command.
     Value(Vec<u8>),
 }
 
-/// How a request has ended.
+/// The actual result of a request.
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// The most exact result of the last command.
+    /// The most specific [`Expected`] value that describes the result of the last command.
     pub result: Expected,
-    /// What the client prints, with ` | ` between lines.
+    /// The text that the client prints, with ` | ` between lines.
     pub text: Vec<u8>,
     /// Whether the request is acknowledged, and its conditions have held.
     pub is_ok: bool,
@@ -62,14 +63,14 @@ fn read_within(rest: &mut Tokens<'_>) -> Result<Option<Nanos>, String> {
 impl Expectation {
     /// Returns `None` if no assertion follows.
     pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Option<Self>, String> {
-        let has_limit = |rest: &Tokens<'_>| rest.peek().is_some_and(|word| word.starts_with("within="));
+        let has_limit = |rest: &Tokens<'_>| rest.peek().is_some_and(|token| token.starts_with("within="));
         if !rest.take("expect") && !has_limit(rest) {
             return Ok(None);
         }
-        let result = match KEYWORDS.into_iter().find(|(word, _)| rest.take(word)) {
+        let result = match KEYWORDS.into_iter().find(|(keyword, _)| rest.take(keyword)) {
             Some((_, result)) => result,
             None if has_limit(rest) => Expected::Ok,
-            None => Expected::Value(rest.word("a value, ok or fail")?.bytes.clone()),
+            None => Expected::Value(rest.next_token("a value, ok or fail")?.bytes.clone()),
         };
         let within = read_within(rest)?;
         check::require(within.is_some() || rest.is_at_end(), || {
@@ -78,7 +79,7 @@ impl Expectation {
         Ok(Some(Self { result, within }))
     }
 
-    /// Refuses a result that the request can never have.
+    /// Rejects an expected result that the request can never have.
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
         check::require(self.within != Some(Nanos::ZERO), || "within=0s leaves no time for an answer".into())?;
         let last = match action {
@@ -117,10 +118,13 @@ impl Action {
     /// Whether this is an assertion that is false in a cluster to which nothing happens.
     pub(crate) fn expects_disruption(&self) -> bool {
         match self {
-            Action::ExpectLeader(it) => matches!(it.leaders.who, Who::None | Who::New | Who::OneOf(_)),
-            _ => self
-                .expectation()
-                .is_some_and(|it| matches!(it.result, Expected::Fail | Expected::NotDone | Expected::Unknown)),
+            Action::ExpectLeader(assertion) => matches!(
+                assertion.leaders.expected,
+                ExpectedLeader::None | ExpectedLeader::New | ExpectedLeader::OneOf(_)
+            ),
+            _ => self.expectation().is_some_and(|expectation| {
+                matches!(expectation.result, Expected::Fail | Expected::NotDone | Expected::Unknown)
+            }),
         }
     }
 }
@@ -130,8 +134,8 @@ impl Expected {
         Expected::Value(value.to_string().into_bytes())
     }
 
-    fn of_response(answer: &CommandReply) -> Self {
-        match answer {
+    fn of_command_reply(reply: &CommandReply) -> Self {
+        match reply {
             CommandReply::Value { value, .. } => Expected::Value(value.0.to_vec()),
             CommandReply::Missing => Expected::Missing,
             CommandReply::Exists { there: is_true, .. } | CommandReply::Deleted { found: is_true } => {
@@ -162,14 +166,15 @@ impl Expected {
         }
     }
 
-    /// `observed` is `None` if the request has not ended in time.
+    /// Whether the observed result meets this expectation. `observed` is `None` if the request has not completed in
+    /// time.
     pub(crate) fn holds(&self, observed: Option<&Observed>) -> bool {
         let Some(observed) = observed else { return *self == Expected::Fail };
         let has_failed = matches!(observed.result, Expected::NotDone | Expected::Unknown);
         match self {
             Expected::Fail => has_failed,
             Expected::Ok => observed.is_ok,
-            // Without an answer, the text is empty too.
+            // A request without a reply has an empty text too, which must not match an expected empty value.
             Expected::Value(value) if *value == observed.text => !has_failed || !value.is_empty(),
             _ => *self == observed.result,
         }
@@ -189,24 +194,25 @@ impl From<Expected> for Observed {
 }
 
 impl Observed {
-    /// For an operation of the history. It may have been a call of etcd, which has no reply of the store.
+    /// The result of an operation in the history. The operation may have been an etcd call, for which the store's
+    /// encoded reply is not available.
     pub(crate) fn of_history(outcome: &Outcome) -> Self {
-        let answers = match outcome {
+        let replies = match outcome {
             Outcome::NotDone => return Expected::NotDone.into(),
             Outcome::Unknown => return Expected::Unknown.into(),
-            Outcome::Done { answers, .. } => answers,
+            Outcome::Done { answers: replies, .. } => replies,
         };
-        let printed = |answer: &CommandReply| match answer {
+        let printed = |reply: &CommandReply| match reply {
             CommandReply::Deleted { .. } => b"OK".into(),
-            CommandReply::Error(why) => format!("error: {why}").into(),
-            _ => Self::from(Expected::of_response(answer)).text,
+            CommandReply::Error(reason) => format!("error: {reason}").into(),
+            _ => Self::from(Expected::of_command_reply(reply)).text,
         };
         Self {
-            result: answers.last().map_or(Expected::Ok, Expected::of_response),
-            text: answers.iter().map(printed).collect::<Vec<_>>().join(&b"; "[..]),
-            is_ok: !answers
+            result: replies.last().map_or(Expected::Ok, Expected::of_command_reply),
+            text: replies.iter().map(printed).collect::<Vec<_>>().join(&b"; "[..]),
+            is_ok: !replies
                 .iter()
-                .any(|answer| matches!(answer, CommandReply::NotSwapped { .. } | CommandReply::Error(_))),
+                .any(|reply| matches!(reply, CommandReply::NotSwapped { .. } | CommandReply::Error(_))),
         }
     }
 
@@ -221,7 +227,8 @@ impl Observed {
         };
         let is_ok = replies.iter().all(has_held);
         let result = match List::new(request).items().zip(&replies).last() {
-            // The store refuses every other use of a lease that has ended.
+            // A refresh of an expired lease counts as not done, because the store rejects every other use of such a
+            // lease.
             Some((Operation::Refresh { .. }, _)) if !is_ok && replies.len() == 1 => Expected::NotDone,
             last => last.map_or(Expected::Ok, |(operation, reply)| Expected::of_reply(operation, reply)),
         };
@@ -240,13 +247,13 @@ fn has_held(reply: &OperationReply<'_>) -> bool {
 
 impl fmt::Display for Expectation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = match &self.result {
-            Expected::Value(value) if KEYWORDS.iter().any(|(word, _)| word.as_bytes() == value) => quote(value),
+        let token = match &self.result {
+            Expected::Value(value) if KEYWORDS.iter().any(|(keyword, _)| keyword.as_bytes() == value) => quote(value),
             Expected::Value(value) if has_client_quotes(value) => quote(value),
             Expected::Value(value) => token_of(value),
             other => KEYWORDS.iter().find(|(_, result)| result == other).expect("the others are keywords").0.into(),
         };
-        write!(f, "expect {word}")?;
+        write!(f, "expect {token}")?;
         self.within.map_or(Ok(()), |time| write!(f, " within={time}"))
     }
 }
@@ -254,12 +261,12 @@ impl fmt::Display for Expectation {
 /// `WHO [within=TIME]` after `expect leader`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leaders {
-    who: Who,
+    expected: ExpectedLeader,
     pub within: Option<Nanos>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Who {
+enum ExpectedLeader {
     Any,
     None,
     New,
@@ -267,49 +274,59 @@ enum Who {
     OneOf(NodeSet),
 }
 
-const ROLES: [(&str, Who); 4] = [("any", Who::Any), ("none", Who::None), ("new", Who::New), ("same", Who::Same)];
+const ROLES: [(&str, ExpectedLeader); 4] = [
+    ("any", ExpectedLeader::Any),
+    ("none", ExpectedLeader::None),
+    ("new", ExpectedLeader::New),
+    ("same", ExpectedLeader::Same),
+];
 
 impl Leaders {
-    /// `earlier` led when a fault last named a role.
+    /// Whether the current `leader` meets this expectation. `earlier` is the member that led when a fault last targeted
+    /// `leader` or `follower`.
     pub(crate) fn holds(self, leader: Option<NodeId>, earlier: Option<NodeId>) -> bool {
-        let Some(leader) = leader else { return self.who == Who::None };
-        match self.who {
-            Who::Any => true,
-            Who::None => false,
-            Who::New => earlier.is_some_and(|earlier| earlier != leader),
-            Who::Same => earlier == Some(leader),
-            Who::OneOf(nodes) => nodes.contains(leader),
+        let Some(leader) = leader else { return self.expected == ExpectedLeader::None };
+        match self.expected {
+            ExpectedLeader::Any => true,
+            ExpectedLeader::None => false,
+            ExpectedLeader::New => earlier.is_some_and(|earlier| earlier != leader),
+            ExpectedLeader::Same => earlier == Some(leader),
+            ExpectedLeader::OneOf(nodes) => nodes.contains(leader),
         }
     }
 }
 
 impl Argument for Leaders {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        let role = ROLES.into_iter().find(|(word, _)| rest.take(word));
-        let who = match (role, rest.peek().filter(|word| !word.starts_with("within"))) {
-            (Some((_, who)), _) => who,
-            (None, None) => Who::Any,
-            (None, Some(word)) if node(word).is_ok() => Who::OneOf(NodeSet::read(rest)?),
-            (None, Some(word)) => return Err(unknown_token("leader", word, ["any", "none", "new", "same", "n0"])),
+        let role = ROLES.into_iter().find(|(keyword, _)| rest.take(keyword));
+        let expected = match (role, rest.peek().filter(|token| !token.starts_with("within"))) {
+            (Some((_, expected)), _) => expected,
+            (None, None) => ExpectedLeader::Any,
+            (None, Some(token)) if node(token).is_ok() => ExpectedLeader::OneOf(NodeSet::read(rest)?),
+            (None, Some(token)) => return Err(unknown_token("leader", token, ["any", "none", "new", "same", "n0"])),
         };
-        Ok(Self { who, within: read_within(rest)? })
+        Ok(Self { expected, within: read_within(rest)? })
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.who {
-            Who::OneOf(nodes) => nodes.write(f)?,
-            who => write!(f, " {}", ROLES.iter().find(|role| role.1 == who).expect("the others are roles").0)?,
+        match self.expected {
+            ExpectedLeader::OneOf(nodes) => nodes.write(f)?,
+            expected => {
+                write!(f, " {}", ROLES.iter().find(|role| role.1 == expected).expect("the others are roles").0)?
+            }
         }
         self.within.map_or(Ok(()), |time| write!(f, " within={time}"))
     }
 
     fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
-        match self.who {
-            Who::OneOf(nodes) => nodes.check(scenario, has_trigger),
-            Who::New | Who::Same => check::require(scenario.plan.iter().any(|line| line.action.names_role()), || {
-                "\"new\" and \"same\" need an earlier fault of \"leader\" or \"follower\" to compare with".into()
-            }),
-            Who::Any | Who::None => Ok(()),
+        match self.expected {
+            ExpectedLeader::OneOf(nodes) => nodes.check(scenario, has_trigger),
+            ExpectedLeader::New | ExpectedLeader::Same => {
+                check::require(scenario.plan.iter().any(|line| line.action.names_role()), || {
+                    "\"new\" and \"same\" need an earlier fault of \"leader\" or \"follower\" to compare with".into()
+                })
+            }
+            ExpectedLeader::Any | ExpectedLeader::None => Ok(()),
         }
     }
 }

@@ -21,7 +21,7 @@ pub enum Location {
 
 /// The upper limit of any duration in a scenario. It bounds the cost of a run.
 pub const TIME_MAX: Nanos = Nanos::secs(3600);
-/// The shortest period of a timer. With less, a run seems to hang.
+/// The shortest period of a timer. With a shorter one, a run has so many events that it seems to hang.
 const PERIOD_MIN: Nanos = Nanos::millis(1);
 /// The maximum number of operations in a generated workload.
 pub const OPERATIONS_MAX: u32 = 1_000_000;
@@ -34,8 +34,9 @@ pub const REPETITIONS_MAX: u32 = 1000;
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 /// The largest rate error of a clock (how much it runs fast or slow), in parts per million.
 pub const SKEW_PPM_MAX: i32 = 100_000;
-/// The same with `unsafe`. A clock must still advance.
+/// The largest rate error of a clock in a scenario with the directive `unsafe`. A clock must still advance.
 const UNSAFE_SKEW_PPM_MAX: i32 = 999_000;
+/// The hint at the end of an error about a setting or fault that needs the directive `unsafe`.
 pub(crate) const ADD_UNSAFE: &str = "add the line \"unsafe\" to see what happens";
 
 impl Cluster {
@@ -52,7 +53,7 @@ impl Cluster {
     /// The configuration that the cluster is bootstrapped with, or the reason why it is invalid.
     pub fn configuration(&self) -> Result<Configuration, String> {
         let members = self.initial_members();
-        let draft = ConfigurationSpec {
+        let spec = ConfigurationSpec {
             roles: self.roles.clone().into_iter().filter(|(id, _)| members.contains(id)).collect(),
             members,
             quorum: self.quorum.clone(),
@@ -62,7 +63,7 @@ impl Cluster {
             history_bytes: self.history_bytes,
             ..ConfigurationSpec::default()
         };
-        match Configuration::new(draft.clone()) {
+        match Configuration::new(spec.clone()) {
             Err(ConfigurationError::Quorum(QuorumError::Disjoint { phase1, phase2, .. }))
                 if !phase1.is_empty() && !phase2.is_empty() =>
             {
@@ -71,7 +72,7 @@ impl Cluster {
                         "the phase 1 quorum {phase1} and the phase 2 quorum {phase2} do not intersect; {ADD_UNSAFE}"
                     )
                 })?;
-                Configuration::new(ConfigurationSpec { quorum: QuorumSpec::Majority, ..draft })
+                Configuration::new(ConfigurationSpec { quorum: QuorumSpec::Majority, ..spec })
                     .and_then(|safe| safe.with_unsafe_quorums(self.quorum.clone()))
             }
             checked => checked,
@@ -120,7 +121,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     Ok(())
 }
 
-/// Refuses the settings that a run with the directive `lifecycle` would ignore.
+/// Rejects the settings that a run with the directive `lifecycle` would ignore.
 fn lifecycle(scenario: &Scenario) -> Result<(), String> {
     let Scenario { cluster, network, .. } = scenario;
     let is_plain = cluster.quorum == QuorumSpec::Majority
@@ -189,8 +190,8 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         .try_for_each(time)
 }
 
-pub(crate) fn time(span: Nanos) -> Result<(), String> {
-    require(span <= TIME_MAX, || format!("{span} exceeds the maximum for a time in a scenario, {TIME_MAX}"))
+pub(crate) fn time(duration: Nanos) -> Result<(), String> {
+    require(duration <= TIME_MAX, || format!("{duration} exceeds the maximum for a time in a scenario, {TIME_MAX}"))
 }
 
 pub(crate) fn rate(rate: u64) -> Result<(), String> {
@@ -257,7 +258,7 @@ pub(crate) fn skew(scenario: &Scenario, ppm: i32) -> Result<(), String> {
 
 fn workload(scenario: &Scenario) -> Result<(), String> {
     let workload = &scenario.workload;
-    let is_period = |span| (Nanos::secs(1)..=TIME_MAX).contains(&span);
+    let is_period = |period| (Nanos::secs(1)..=TIME_MAX).contains(&period);
     let periods = [workload.burst, workload.quiet];
     require(periods == [Nanos::ZERO; 2] || periods.into_iter().all(is_period), || {
         format!("burst and quiet go together, and each is within 1s to {TIME_MAX}")
@@ -324,7 +325,7 @@ fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
 }
 
 fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
-    if let NodeSelector::Node(node) = trigger.who {
+    if let NodeSelector::Node(node) = trigger.selector {
         member(scenario, node)?;
     }
     if let Some(peer) = trigger.peer {
@@ -349,14 +350,14 @@ fn override_line(scenario: &Scenario, entry: &Override) -> Result<(), String> {
             link(scenario, *from, *to)?;
             require(*nth != Some(0), || "nth is counted from 1".into())?;
             match effect {
-                super::Delivery::Delay(span) | super::Delivery::Duplicate(span) => time(*span),
+                super::Delivery::Delay(duration) | super::Delivery::Duplicate(duration) => time(*duration),
                 super::Delivery::Drop => Ok(()),
             }
         }
         Override::Sync { node, nth, effect } => {
             member(scenario, *node)?;
             require(*nth >= 1, || "nth is counted from 1".into())?;
-            if let super::SyncEffect::Latency(span) = effect { time(*span) } else { Ok(()) }
+            if let super::SyncEffect::Latency(duration) = effect { time(*duration) } else { Ok(()) }
         }
     }
 }

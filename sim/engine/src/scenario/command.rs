@@ -1,4 +1,5 @@
-//! A line of the interactive client. It stays text, and [the client's parser](iosdb_store::text) says what it means.
+//! A command in the syntax of the interactive client. It is stored as text, and [the client's
+//! parser](iosdb_store::text) converts it to a request.
 
 use super::{Action, Operation, Scenario, StoreCommand, check::require, fields::Value, parse::unknown_token};
 use bytes::Bytes;
@@ -9,7 +10,8 @@ use iosdb_store::{
 };
 use std::fmt;
 
-/// Stands for a lease that is not granted yet. It is valid only where every id is valid.
+/// A placeholder for a lease that has not been granted yet. It is the largest id, so a command that accepts it accepts
+/// every id.
 const ANY_LEASE: LeaseId = LeaseId(u64::MAX);
 
 /// `[stale|participant] COMMAND [as $NAME]`.
@@ -17,13 +19,14 @@ const ANY_LEASE: LeaseId = LeaseId(u64::MAX);
 pub struct Command {
     pub mode: ReadMode,
     text: String,
-    /// The name by which other lines mean the lease that this one grants.
+    /// The name by which other lines refer to the lease that this command grants.
     pub lease_name: Option<String>,
-    /// The request, with [`ANY_LEASE`] for each name.
+    /// The encoded request, with [`ANY_LEASE`] in place of each named lease.
     template: Bytes,
     pub kind: CommandKind,
 }
 
+/// How the simulator executes and checks a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandKind {
     /// A request that the linearizability checker knows, so the history records it.
@@ -38,15 +41,16 @@ pub enum CommandKind {
 
 /// Splits the rest of a scenario's line into the command, and its assertion or comment.
 pub(super) fn split_command(line: &str) -> (&str, &str) {
-    split_before(line, |word| word == "expect" || word.starts_with("within=") || word.starts_with('#'))
+    split_before(line, |token| token == "expect" || token.starts_with("within=") || token.starts_with('#'))
 }
 
-/// The name of a lease that a word refers to, with its `$`.
-fn name_in(word: &str) -> Option<&str> {
-    let name = word.strip_prefix("--lease=").unwrap_or(word);
+/// The name of the lease that a token refers to, including its `$`; `None` if it refers to no named lease.
+fn name_in(token: &str) -> Option<&str> {
+    let name = token.strip_prefix("--lease=").unwrap_or(token);
     let letters = name.strip_prefix('$')?;
-    (letters.starts_with(char::is_alphabetic) && letters.chars().all(|it| it.is_alphanumeric() || "-_".contains(it)))
-        .then_some(name)
+    (letters.starts_with(char::is_alphabetic)
+        && letters.chars().all(|character| character.is_alphanumeric() || "-_".contains(character)))
+    .then_some(name)
 }
 
 impl Command {
@@ -67,10 +71,10 @@ impl Command {
         require(mode == ReadMode::Leader || access == Access::Read, || {
             format!("\"{text}\" writes, so it cannot be a {mode} read")
         })?;
-        let has_names = !split_before(text, |word| name_in(word).is_some()).1.is_empty();
+        let has_names = !split_before(text, |token| name_in(token).is_some()).1.is_empty();
         match (&kind, List::new(&template).items().map(recorded_command).collect()) {
             (CommandKind::Unrecorded, Some(commands)) if !has_names => {
-                kind = CommandKind::Recorded(Operation { mode, commands: commands });
+                kind = CommandKind::Recorded(Operation { mode, commands });
             }
             (CommandKind::Watch { .. }, _) => require(mode == ReadMode::Leader && !has_names, || {
                 "a watch takes neither a kind of read nor the name of a lease".into()
@@ -80,15 +84,15 @@ impl Command {
         Ok(Self { mode, text: text.into(), lease_name, template, kind })
     }
 
-    /// The request with the id of each named lease. Fails if `lease` does not know one.
+    /// Encodes the request with the id of each named lease. Fails if `lease` returns `None` for one of the names.
     pub(crate) fn request(&self, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes), String> {
         compile(&self.text, lease).map(|(access, request, _)| (access, request))
     }
 
     pub(super) fn check(&self, scenario: &Scenario, action: &Action) -> Result<(), String> {
-        let is_granted = |name: &str| scenario.commands().any(|it| it.lease_name.as_deref() == Some(name));
+        let is_granted = |name: &str| scenario.commands().any(|command| command.lease_name.as_deref() == Some(name));
         self.request(&|name| is_granted(name).then_some(ANY_LEASE))?;
-        // In the printed line, an open bracket could reach into the assertion.
+        // The printed line must parse again, but an unclosed bracket in the command would swallow the assertion.
         let assertion = action.expectation().map(ToString::to_string).unwrap_or_default();
         require(split_command(&format!("{self} {assertion}")).1 == assertion, || {
             "quote the word that begins with a bracket".into()
@@ -99,7 +103,7 @@ impl Command {
         List::new(&self.template).items().last()
     }
 
-    /// Also those in branches.
+    /// All operations of the request, including those in the branches of transactions.
     fn operations(&self) -> impl Iterator<Item = StoreOperation<'_>> {
         let mut current = List::new(&self.template).items();
         let mut branches = Vec::new();
@@ -114,7 +118,7 @@ impl Command {
         })
     }
 
-    /// The keys that it names and can write.
+    /// The keys that the command names explicitly and can write.
     pub(super) fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.operations().filter_map(|operation| match operation {
             StoreOperation::Put(Put { key, .. })
@@ -124,24 +128,27 @@ impl Command {
         })
     }
 
-    /// The time to live of each lease that it can grant.
+    /// The time to live of each lease that the command can grant.
     pub(crate) fn granted_ttls(&self) -> impl Iterator<Item = Nanos> {
-        self.operations().filter_map(|it| if let StoreOperation::Grant { ttl, .. } = it { Some(ttl) } else { None })
+        self.operations()
+            .filter_map(|operation| if let StoreOperation::Grant { ttl, .. } = operation { Some(ttl) } else { None })
     }
 }
 
+/// Converts the text of a command to an encoded request. `lease` returns the id for the name of a lease.
 fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes, CommandKind), String> {
     let mut line = String::new();
     loop {
-        let (before, after) = split_before(rest, |word| name_in(word).is_some());
+        let (before, after) = split_before(rest, |token| name_in(token).is_some());
         line += before;
-        let word = after.split([' ', ';']).next().unwrap_or_default();
-        let Some(name) = name_in(word) else { break };
+        let token = after.split([' ', ';']).next().unwrap_or_default();
+        let Some(name) = name_in(token) else { break };
         let id = lease(name).ok_or_else(|| format!("no line grants {name}; add \"c0 lease grant 2s as {name}\""))?;
-        line += &word.replace(name, &id.to_string());
-        rest = &after[word.len()..];
+        line += &token.replace(name, &id.to_string());
+        rest = &after[token.len()..];
     }
-    // The client runs these two as programs of their own, so its parser of requests does not know them.
+    // The interactive client implements `watch` and `lease keep` as loops of their own, so its parser of requests does
+    // not know them.
     let (line, kind) = match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["watch", ..] => return watch(&line),
         ["lease", "keep" | "keep-alive", id] => (format!("lease refresh {id}"), CommandKind::Keep),
@@ -149,24 +156,27 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
         _ => (line.clone(), CommandKind::Unrecorded),
     };
     let parsed = text::parse_line(&line);
-    let verb = line.split(' ').next().unwrap_or_default();
-    let commands = COMMANDS.iter().filter_map(|verb| verb.name.split(' ').next());
-    if parsed.as_ref().is_err_and(|why| why.0.starts_with(&format!("{verb:?} is not a command"))) {
+    let command_name = line.split(' ').next().unwrap_or_default();
+    let commands = COMMANDS.iter().filter_map(|command| command.name.split(' ').next());
+    if parsed.as_ref().is_err_and(|error| error.0.starts_with(&format!("{command_name:?} is not a command"))) {
         let mut known: Vec<&str> = commands.chain(["if", "watch", "lock", "unlock"]).collect();
         known.dedup();
-        return Err(unknown_token("command", verb, known));
+        return Err(unknown_token("command", command_name, known));
     }
     // Otherwise the `--all` of `delete --all` would be a key.
-    let is_known = |word: &str| commands.clone().any(|verb| text::is_option(verb.as_bytes(), word.as_bytes()));
-    match split_before(&line, |word| word.starts_with("--") && !is_known(word)).1.split([' ', '=']).next() {
+    let is_known =
+        |token: &str| commands.clone().any(|command_name| text::is_option(command_name.as_bytes(), token.as_bytes()));
+    match split_before(&line, |token| token.starts_with("--") && !is_known(token)).1.split([' ', '=']).next() {
         None | Some("") => {}
         Some("--read") => return Err("the kind of read comes first, as in \"c0 stale get k\"".into()),
         Some(option) => return Err(format!("a scenario has no option {option}; quote it if it is data")),
     }
-    let (access, request) = parsed.map_err(|InvalidCommand(why)| match () {
-        () if why.contains("not the id of a lease") => format!("{why}; after \"lease grant 2s as $job\", write $job"),
-        () if line.contains(" within ") => format!("{why}; a time limit is written as within=1s"),
-        () => why,
+    let (access, request) = parsed.map_err(|InvalidCommand(reason)| match () {
+        () if reason.contains("not the id of a lease") => {
+            format!("{reason}; after \"lease grant 2s as $job\", write $job")
+        }
+        () if line.contains(" within ") => format!("{reason}; a time limit is written as within=1s"),
+        () => reason,
     })?;
     require(split_rewrites(&request).len() == 1, || {
         "one request cannot write a key twice; give each write its own line".into()
@@ -177,21 +187,22 @@ fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(A
 /// `watch [PREFIX | --key KEY] [--from REVISION]`.
 fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
     const USAGE: &str = "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION";
-    let words = text::words(line).map_err(|InvalidCommand(why)| why)?;
-    let words = words.iter().skip(1);
-    let mut words = words.flat_map(|word| word.splitn(if word.starts_with(b"--") { 2 } else { 1 }, |it| *it == b'='));
+    let arguments = text::words(line).map_err(|InvalidCommand(reason)| reason)?;
+    let arguments = arguments.iter().skip(1);
+    let mut arguments = arguments
+        .flat_map(|argument| argument.splitn(if argument.starts_with(b"--") { 2 } else { 1 }, |byte| *byte == b'='));
     let mut key = None;
     let mut is_prefix = true;
     let mut from = None;
-    while let Some(word) = words.next() {
-        match word {
+    while let Some(argument) = arguments.next() {
+        match argument {
             b"--prefix" => {}
-            b"--from" | b"--rev" => from = Some(u64::read(&String::from_utf8_lossy(words.next().ok_or(USAGE)?))?),
+            b"--from" | b"--rev" => from = Some(u64::read(&String::from_utf8_lossy(arguments.next().ok_or(USAGE)?))?),
             b"--key" if key.is_none() => {
-                key = Some(words.next().ok_or(USAGE)?);
+                key = Some(arguments.next().ok_or(USAGE)?);
                 is_prefix = false;
             }
-            _ if key.is_none() && !word.starts_with(b"--") => key = Some(word),
+            _ if key.is_none() && !argument.starts_with(b"--") => key = Some(argument),
             _ => return Err(USAGE.into()),
         }
     }
@@ -203,7 +214,8 @@ fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
     Ok((Access::Read, request, CommandKind::Watch { watch: Watch::new(keys).to_bytes(), from }))
 }
 
-/// Ranges have no such verb: they may include the keys of locks, which the history lacks.
+/// The command that the history records for an operation, if there is one. Reads of ranges are not recorded, because
+/// they may include the keys of locks, which the history lacks.
 fn recorded_command(operation: StoreOperation<'_>) -> Option<StoreCommand> {
     match operation {
         StoreOperation::Range(range) => {

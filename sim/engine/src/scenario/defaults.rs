@@ -1,4 +1,4 @@
-//! The settings of a scenario that sets nothing: those of a real member and a real client.
+//! The default settings of a scenario, which are those of a real member and a real client.
 
 use super::{Cluster, GatewayLimits, NODES_MAX, Reach, Retention};
 use iosdb_core::{
@@ -49,7 +49,8 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    /// Small batches and queues, and every optional mechanism off. Seeds start from here, and draw what to turn on.
+    /// A cluster with small batches and queues, and with every optional mechanism off. The generator starts from these
+    /// settings, and chooses which mechanisms to turn on.
     pub(crate) fn minimal() -> Self {
         let default = Self::default();
         Self {
@@ -73,7 +74,7 @@ impl Cluster {
         }
     }
 
-    /// The same machines and clients, with every setting of members as shipped, except for the size of segments.
+    /// The same machines and clients, with the default for every setting of members, except for the size of segments.
     pub(crate) fn with_default_settings(&self) -> Self {
         let Self { quorum, window, lease, session_ttl, history_bytes, .. } = Self::default();
         let JournalOptions { segment_bytes, segment_records, .. } = self.options.journal;
@@ -96,7 +97,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the cluster starts with three or five voters, and differs from the shipped one only in sizes and times.
+    /// Whether the cluster starts with three or five voters, and differs from the default one only in sizes and times.
     pub(crate) fn has_default_modes(&self) -> bool {
         let modes = |Self { quorum, lease, options, .. }: &Self| {
             let Options { explicit_commit, thrifty, delegate, participant, participant_read, batch_interval, .. } =

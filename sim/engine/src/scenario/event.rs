@@ -1,5 +1,5 @@
-//! Protocol events that the plan of a scenario can wait for. Also defines the *subject* of a message: its kind, view
-//! and index.
+//! Protocol events that the plan of a scenario can wait for, and the fields by which a scenario selects a message: its
+//! kind, view and index.
 
 use iosdb_core::{
     Index, NodeEvent, View,
@@ -59,6 +59,7 @@ pub enum MessageKind {
 }
 
 impl MessageKind {
+    /// Every kind, with its name in scenarios.
     pub const NAMES: [(MessageKind, &'static str); 42] = [
         (MessageKind::Hello, "Hello"),
         (MessageKind::Refused, "Refused"),
@@ -125,13 +126,20 @@ pub fn current_name(name: &str) -> &str {
 /// The fields of a message that triggers and overrides match, and that random choices about the message hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MessageFields {
+    /// The kind of the message.
     pub kind: MessageKind,
+    /// The view that the message belongs to, if it has one.
     pub view: Option<View>,
     /// The log index; for a range of indexes, the first one.
     pub index: Option<Index>,
 }
 
 impl MessageFields {
+    /// Extracts the fields of a message.
+    ///
+    /// # Panics
+    ///
+    /// Panics for a `ClusterQuery`, which only the real runtime sends.
     pub fn of(message: &PeerMessage) -> Self {
         let (kind, view, index) = match message {
             PeerMessage::Hello(_) => (MessageKind::Hello, None, None),

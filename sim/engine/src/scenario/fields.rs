@@ -46,9 +46,9 @@ impl Value for Percent {
 impl Value for Nanos {
     fn read(text: &str) -> Result<Self, String> {
         if text.contains('.')
-            && let Ok(span) = iosdb_core::units::duration(text)
+            && let Ok(duration) = iosdb_core::units::duration(text)
         {
-            return Ok(span);
+            return Ok(duration);
         }
         text.parse().map_err(|error| format!("\"{text}\": {error}"))
     }

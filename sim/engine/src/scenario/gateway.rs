@@ -1,7 +1,8 @@
 //! The settings of a member's gateway.
 //!
-//! The scenario format has them, but this crate must not depend on `iosdb-gateway`, which needs HTTP/2 and protobuf.
-//! So they are repeated here. The tests of `iosdb-sim-etcd` compare the fields and their defaults with the gateway's.
+//! The scenario format includes these settings, but this crate must not depend on `iosdb-gateway`, which needs HTTP/2
+//! and protobuf. So they are repeated here. The tests of `iosdb-sim-etcd` compare the fields and their defaults with
+//! the gateway's.
 
 use iosdb_core::Nanos;
 

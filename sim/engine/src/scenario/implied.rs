@@ -4,7 +4,7 @@ use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, Target, check::T
 use iosdb_core::{Nanos, NodeId};
 
 impl Scenario {
-    /// Long enough for every line with a time, and for the end of its fault.
+    /// The default length of the run: long enough for every line with an `at` condition, and for the end of its fault.
     pub(super) fn implied_run(&self) -> Nanos {
         let ends = self.plan.iter().filter_map(|line| match line.condition {
             Condition::At(at) => Some(Nanos(at.0.saturating_add(line.action.length().0))),
@@ -14,13 +14,13 @@ impl Scenario {
         ends.max().filter(|end| *end >= shortest).map_or(shortest, |end| (end.min(TIME_MAX) + shortest).min(TIME_MAX))
     }
 
-    /// Enough for every client that sends a request.
+    /// The default number of clients: enough for every client that sends a request in the plan.
     pub(super) fn implied_clients(&self) -> u8 {
         let needed = self.plan.iter().filter_map(|line| Some(line.action.client()?.saturating_add(1)));
         needed.fold(self.cluster.clients, u8::max).min(CLIENTS_MAX)
     }
 
-    /// Only members that keep their disks have to recover.
+    /// The default liveness requirement. Only the members that keep their disks have to recover.
     pub(super) fn implied_liveness(&self) -> Liveness {
         let keeps_disk = |id: &NodeId| {
             self.plan.iter().all(|line| match &line.action {

@@ -20,8 +20,8 @@
 //! A plan is a list of [`Line`]s, each with a condition and an action. A condition is a point in time, a protocol
 //! event, or the end of a client's operation. When the code changes, a condition on a protocol event is much more
 //! likely to keep its effect than a fixed time is. Small decisions (delays, losses, the effect of a crash on a disk)
-//! are derived from the seed and from the subject of the decision, such as one message; see [`crate::choice`]. An
-//! [`Override`] sets one such decision by hand.
+//! are derived from the seed and from a key that identifies the decision, such as the fields of one message; see
+//! [`crate::choice`]. An [`Override`] sets one such decision by hand.
 //!
 //! The format deliberately has only directives that the simulator implements.
 
@@ -68,19 +68,24 @@ pub const FORMAT_VERSION: u32 = 1;
 
 /// The maximum number of nodes in a simulated cluster: the protocol's own limit.
 pub const NODES_MAX: u8 = MEMBERS_MAX as u8;
+/// The maximum number of clients in a scenario.
 pub const CLIENTS_MAX: u8 = 16;
 
 /// The maximum number of messages in flight on one link.
 pub const QUEUE_MAX: u32 = 4096;
 
-/// The complete description of a run.
+/// The complete description of a run: the cluster, its clients, and the faults.
+///
+/// A scenario is usually parsed from text with [`str::parse`], and its `Display` output parses back to an equal value.
+/// `docs/reference/scenarios.md` describes the syntax.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scenario {
     /// The expected result.
     pub expect: Expect,
-    /// The directive `reaches`: situations and counters, each with the count that a passing run must reach.
+    /// The directive `reaches`: names of coverage goals and counters, each with the count that a passing run must
+    /// reach.
     pub reaches: Vec<(String, u64)>,
-    /// The directive `generated`: the plan was drawn from a seed, so some of its lines may have no effect.
+    /// The directive `generated`: the plan was generated from a seed, so some of its lines may have no effect.
     pub is_generated: bool,
     /// The directive `lifecycle`: machines have command lines, and may form several clusters.
     pub is_lifecycle: bool,
@@ -92,6 +97,7 @@ pub struct Scenario {
     pub network: Links,
     /// Links between clients and members, in both directions.
     pub client_network: Links,
+    /// The zones of members and clients, and the latencies that depend on the zone.
     pub sites: Sites,
     /// The relative order of messages on different links between members.
     pub order: Order,
@@ -115,6 +121,7 @@ pub struct Scenario {
     pub liveness: Liveness,
     /// Whether the liveness phase, if there is one, ends with timed failovers and a long period without faults.
     pub has_calm_stretch: bool,
+    /// Whether the run is checked against the proved model of the protocol.
     pub refinement: Refinement,
 }
 
@@ -122,7 +129,9 @@ pub struct Scenario {
 /// the run's events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refinement {
+    /// The run is not checked against the model.
     Off,
+    /// The run is checked against the model, in addition to all other oracles.
     On,
     /// Like `On`, but no other oracle reports a violation. A failed assertion ends the run, but is not reported as a
     /// violation.
@@ -130,6 +139,7 @@ pub enum Refinement {
 }
 
 impl Refinement {
+    /// The value as it is written after the directive `refinement`.
     pub fn name(self) -> &'static str {
         match self {
             Refinement::Off => "off",
@@ -142,11 +152,13 @@ impl Refinement {
 /// The expected result of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expect {
+    /// No property is violated.
     Ok,
     /// A violation of this oracle.
     Violation(Oracle),
 }
 
+/// The configured role of each member that is not a plain voter.
 pub type Roles = std::collections::BTreeMap<NodeId, iosdb_core::ConfiguredRole>;
 
 /// The settings of the cluster. Members are `n0..`, clients are `c0..`.
@@ -161,13 +173,15 @@ pub struct Cluster {
     /// The number of spare machines. They have the highest ids, do not bootstrap the cluster, and have no disk until
     /// they join.
     pub spares: u8,
+    /// The quorum system of the initial configuration.
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
     pub window: u64,
-    /// `Some` if leaders may answer reads under a lease. The value includes the assumed clock error.
+    /// `Some` if leaders may serve reads under a lease. The value includes the assumed clock error.
     pub lease: Option<Lease>,
     /// The idle time, in log time, after which a session expires.
     pub session_ttl: Nanos,
+    /// The number of bytes of past changes that the store keeps.
     pub history_bytes: u64,
     /// The quota of the store at every member.
     pub quota_bytes: u64,
@@ -179,13 +193,15 @@ pub struct Cluster {
     /// Whether members know the time of day. Their wall clocks differ from each other, and may jump. Changes then have
     /// times and authors.
     pub wall_clocks: bool,
-    /// Whether members announce a capacity, which is drawn again at each start.
+    /// Whether members announce their capacity for state. Each start of a member picks a new random capacity.
     pub capacities: bool,
     /// Whether members differ in their local settings (`world/local_options.rs`).
     pub is_varied: bool,
     /// The local settings of every member, unless they are varied.
     pub options: Options,
+    /// The limits on the work of the store, such as the size of a reply.
     pub store_limits: WorkLimits,
+    /// The limits of every member's gateway.
     pub gateway_limits: GatewayLimits,
     /// When gateways compact the history.
     pub retention: Retention,
@@ -195,6 +211,7 @@ pub struct Cluster {
     /// client knows only some members, those are chosen from the stable members (see [`Liveness::Core`]), because any
     /// other member can stay down permanently.
     pub known_members: u8,
+    /// Which addresses work for native clients.
     pub reach: Reach,
     /// Whether clients take the shortcuts of a real client: [`ClientOptions::race_after`] and
     /// [`ClientOptions::takes_offers`].
@@ -216,8 +233,9 @@ pub struct Cluster {
 /// Which addresses work for native clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
+    /// Clients can connect to every member.
     All,
-    /// Only a forwarded port, which leads to one member. At the members' own addresses nothing ever answers.
+    /// Only a forwarded port works, which leads to one member. Nothing ever responds at the members' own addresses.
     One,
     /// Like `One`, but each connection leads to the next machine, whether that is a voter, a learner or down.
     Balancer,
@@ -227,8 +245,9 @@ impl Cluster {
     /// A `client_retry` that is longer than any run.
     pub(crate) const NO_RETRY: Nanos = Nanos::secs(60);
 
+    /// The options of every native client.
     pub fn client_options(&self) -> ClientOptions {
-        // Turning retries off must not also make each unreachable address cost seconds.
+        // With `NO_RETRY`, a twentieth of the retry timeout would make each unreachable address cost seconds.
         let race_after = match self.client_retry {
             Self::NO_RETRY => ClientOptions::default().race_after,
             retry => Nanos(retry.0.div_ceil(20)),
@@ -313,8 +332,8 @@ pub struct Disk {
     pub slow: u32,
     /// Minimum and maximum additional duration of slow operations.
     pub slow_by: (Nanos, Nanos),
-    /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Liveness is then
-    /// not required, but safety still is.
+    /// Allows more corruption than the protocol promises to survive: any detectable corruption on any member. Liveness
+    /// is then not required, but safety still is.
     pub has_unlimited_damage: bool,
     /// Bytes per second, for all files together; 0 for no limit.
     pub throughput: u64,
@@ -345,6 +364,7 @@ pub struct Processor {
 }
 
 impl Processor {
+    /// Whether processing a message takes any simulated time.
     pub fn has_limited_speed(&self) -> bool {
         self.message > Nanos::ZERO || self.throughput > 0
     }
@@ -353,6 +373,7 @@ impl Processor {
 /// The requirements for the time after the safety phase.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Liveness {
+    /// The run ends with the safety phase, and the cluster does not have to recover.
     Off,
     /// The stable members (the scenario's `core`) heal. They restart if they have crashed, and resume if they are
     /// paused. Their disks, their clocks, and their links to each other and to clients work normally. All other faults
@@ -382,6 +403,7 @@ impl Scenario {
         })
     }
 
+    /// Whether the scenario asserts anything, with an `expect` in its plan or with the directive `reaches`.
     pub fn has_assertion(&self) -> bool {
         !self.reaches.is_empty() || self.plan.iter().any(|line| line.action.is_assertion())
     }
@@ -411,7 +433,7 @@ impl Scenario {
         })
     }
 
-    /// Whether requests that the history lacks may change its keys.
+    /// Whether requests that are not recorded in the history may change the keys of the history.
     pub(crate) fn has_outside_writes(&self) -> bool {
         self.workload.shared_keys || self.commands().any(|command| command.kind == CommandKind::Unrecorded)
     }
@@ -427,7 +449,7 @@ impl Scenario {
         self.clocks.iter().all(|(_, ppm)| *ppm <= ppm_max) && self.plan.iter().all(is_steady)
     }
 
-    /// Whether an alarm or the quota may cause every put to be refused for the rest of the run.
+    /// Whether an alarm or the quota may cause every put to be rejected for the rest of the run.
     #[doc(hidden)]
     pub fn may_reject_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX

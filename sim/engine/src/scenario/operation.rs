@@ -28,13 +28,13 @@ impl LockAction {
     const DEFAULT_TTL: Nanos = Nanos::secs(3);
     const TTL_MIN: Nanos = Nanos::millis(100);
 
-    /// Returns `None` if the next word is another verb.
+    /// Parses a lock action. Returns `None` if the next token is neither `lock` nor `unlock`.
     pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Option<Self>, String> {
         let is_lock = rest.take("lock");
         if !is_lock && !rest.take("unlock") {
             return Ok(None);
         }
-        let name = rest.word("the name of a lock")?.bytes.clone();
+        let name = rest.next_token("the name of a lock")?.bytes.clone();
         check::require(!name.is_empty(), || "a lock needs a name".into())?;
         check::require(name != b"lock" && !name.starts_with(b"lock/"), || {
             "a lock needs a name other than \"lock\", which the workload uses".into()
@@ -57,15 +57,16 @@ impl fmt::Display for LockAction {
     }
 }
 
-/// A request that the history records: a single verb, or several that take effect atomically.
+/// A request that the history records: a single command, or several that take effect atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     /// The read mode; always [`ReadMode::Leader`] for writes.
     pub mode: ReadMode,
-    /// There is at least one.
+    /// The commands, in the order of their execution. There is at least one.
     pub commands: Vec<StoreCommand>,
 }
 
+/// A command of the store that the linearizability checker understands.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum StoreCommand {
     Get(Vec<u8>),
@@ -89,12 +90,12 @@ pub enum StoreCommand {
 }
 
 impl Operation {
-    /// An operation that only the leader is allowed to answer.
+    /// An operation that only the leader is allowed to serve.
     pub fn by_leader(commands: Vec<StoreCommand>) -> Self {
-        Self { mode: ReadMode::Leader, commands: commands }
+        Self { mode: ReadMode::Leader, commands }
     }
 
-    /// Whether two of its verbs can write the same key.
+    /// Whether two of the operation's commands can write the same key.
     fn writes_twice(&self) -> bool {
         let keys: Vec<_> = self.commands.iter().filter_map(StoreCommand::written_key).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
@@ -112,7 +113,7 @@ impl Operation {
 }
 
 impl StoreCommand {
-    /// The key that the verb can write, if any.
+    /// The key that the command can write, if any.
     fn written_key(&self) -> Option<&[u8]> {
         match self {
             StoreCommand::Put(key, _)
@@ -123,7 +124,7 @@ impl StoreCommand {
         }
     }
 
-    /// Converts the verb for the linearizability checker.
+    /// Converts the command for the linearizability checker.
     pub(crate) fn to_history(&self) -> history::StoreCommand {
         let data = |bytes: &Vec<u8>| history::Data::from(bytes.as_slice());
         match self {
@@ -186,26 +187,28 @@ pub struct Workload {
     pub deletes: Percent,
     /// The share of compare-and-set among writes.
     pub cas: Percent,
-    /// Among writes, the share of requests that have several verbs.
+    /// Among writes, the share of requests that have several commands.
     pub multi: Percent,
     /// The minimum size of a value in bytes. Values are unique, so the history shows which write a read has seen.
     pub value: u32,
     /// The pause of a client between two operations.
     pub think: (Nanos, Nanos),
-    /// If not zero, clients work for this long, then begin nothing for the time `quiet`, and so on.
+    /// If not zero, clients work for this long, then start no operation for the duration `quiet`, and so on.
     pub burst: Nanos,
+    /// The length of the quiet period after each burst.
     pub quiet: Nanos,
     /// The maximum number of concurrent operations of a client, up to 64.
     pub in_flight: u8,
     /// The number of watches that each client holds.
     pub watches: u8,
-    /// The number of lockers: clients that compete for a claim, such as a lock.
+    /// The number of lockers: clients that compete for a lock, an election or a semaphore.
     pub lockers: u8,
+    /// What the lockers compete for.
     pub claim: LockRequestKind,
-    /// The number of clients that observe who holds the claim, if there are lockers.
+    /// The number of clients that observe the current holder, if there are lockers.
     pub observers: u8,
     /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
-    /// timeouts, refused values and compacted watches.
+    /// timeouts, rejected values and compacted watches.
     pub claim_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Nanos,
@@ -213,20 +216,21 @@ pub struct Workload {
     pub tokens: bool,
     /// The number of clients that transfer money between accounts.
     pub bank_clients: u8,
-    /// The number of clients that send random requests, drawn from all operations of the store.
+    /// The number of clients that send random requests, chosen from all operations of the store.
     pub random_clients: u8,
     /// Whether the first client and the random clients undo changes and list locks.
     pub undo: bool,
-    /// If not zero, the first client keeps an archive, and polls it at this interval. All intervals of its follower are
-    /// derived from this one. With `burst`, they are the shipped ones.
+    /// If not zero, the first client writes an archive, and polls for changes at this interval. All other intervals of
+    /// its archive writer are derived from this one. With `burst`, they have their default values.
     pub archive: Nanos,
-    /// Whether that follower and its storage have faults of their own. It then also takes bases often.
+    /// Whether the archive writer and its storage have faults of their own. The writer then also takes full backups
+    /// often.
     pub archive_faults: bool,
     /// Whether the backup of a restored cluster has keys and leases, and comes from a cluster with an archive.
     pub backup_keys: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
-    /// Whether the first client turns authentication on, and changes the rights of the others. If the cluster is
+    /// Whether the first client turns authentication on, and changes the permissions of the others. If the cluster is
     /// restored, its backup already contains users.
     pub users: bool,
     /// Whether random requests and random etcd calls also write the keys of other clients, and etcd's locks join the
@@ -234,6 +238,7 @@ pub struct Workload {
     pub shared_keys: bool,
     /// Whether, with `users`, the first client also sets limits, quotas of prefixes, and a short lifetime of tokens.
     pub user_limits: bool,
+    /// The clients that speak etcd's protocol.
     pub etcd: EtcdWorkload,
 }
 
@@ -251,9 +256,10 @@ pub struct EtcdWorkload {
     pub lease_calls: u32,
     /// Whether a client whose `Lock` or `Campaign` has failed reconnects, and calls again with the same lease.
     pub retries_locks: bool,
-    /// Whether it does the same after a keep-alive, a revocation or a release, and contends again once it has released.
+    /// Whether a client also reconnects and retries after a failed keep-alive, revocation or release, and contends for
+    /// the lock again once it has released it.
     pub retries_leases: bool,
-    /// The total number of calls that few programs make: to manage users, to the services that Ios adds, and others.
+    /// The total number of rarely used calls, such as those that manage users, and those of the services that Ios adds.
     pub rare_calls: u32,
     /// Whether some calls are compressed, or are JSON over HTTP/2, or come from a browser.
     pub varies_encodings: bool,
@@ -276,12 +282,14 @@ impl EtcdWorkload {
     }
 }
 
-/// What lockers claim: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
+/// What lockers compete for: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockRequestKind {
+    /// A lock with a single holder.
     Lock,
     /// A lock whose holder also publishes values, like etcd's `Proclaim`.
     Election,
+    /// A semaphore with this many permits.
     Semaphore(u8),
     /// Only a lease, which excludes nobody.
     Lease,
@@ -290,7 +298,7 @@ pub enum LockRequestKind {
 }
 
 impl LockRequestKind {
-    /// The number of clients that are allowed to hold a key of the claim at once.
+    /// The number of clients that may hold a key of the lock, election or semaphore at once.
     pub fn permits(self) -> u8 {
         if let LockRequestKind::Semaphore(permits) = self { permits } else { 1 }
     }
@@ -335,6 +343,7 @@ impl Default for Workload {
 }
 
 impl Workload {
+    /// Whether clients alternate between bursts and quiet periods.
     pub fn has_bursts(&self) -> bool {
         self.burst > Nanos::ZERO
     }
@@ -344,7 +353,7 @@ impl Workload {
         if self.has_bursts() { (run.0.div_ceil((self.burst + self.quiet).0), self.burst) } else { (1, run) }
     }
 
-    /// When a client's pause ends. Quiet periods do not count towards it.
+    /// The time at which a client's pause ends, if it begins at `now`. Quiet periods do not count towards the pause.
     pub fn end_of_pause(&self, now: Time, pause: Nanos) -> Time {
         if !self.has_bursts() {
             return now + pause;
@@ -394,25 +403,26 @@ impl Workload {
 
     /// The request of a client's `number`-th watch.
     pub fn watch(&self, choose: Chooser, client: u8, number: u8) -> Bytes {
-        let draw =
-            |high, what| choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), what, 0, 0]);
-        let has_random_keys = self.random_clients > 0 && draw(2, 6) > 0;
-        let generate_key = |what| match has_random_keys {
-            true => random_key(draw(u32::MAX.into(), what)).to_vec(),
-            false => format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes(),
+        let sample = |high, decision| {
+            choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), decision, 0, 0])
+        };
+        let has_random_keys = self.random_clients > 0 && sample(2, 6) > 0;
+        let generate_key = |decision| match has_random_keys {
+            true => random_key(sample(u32::MAX.into(), decision)).to_vec(),
+            false => format!("k{}", sample(u64::from(self.keys.max(1)) - 1, decision)).into_bytes(),
         };
         let first = generate_key(0);
         let end = generate_key(1);
-        let keys = match draw(3, 2) {
+        let keys = match sample(3, 2) {
             0 => Keys::ALL,
             1 => Keys::From(&first),
             2 if first < end => Keys::Between(&first, &end),
             _ => Keys::One(&first),
         };
-        let previous = draw(1, 3) == 0;
-        let no_puts = draw(9, 4) == 0;
-        let no_deletes = draw(9, 5) == 0;
-        Watch { keys, previous, no_puts, no_deletes, stale: has_random_keys && draw(4, 7) == 0 }.to_bytes()
+        let previous = sample(1, 3) == 0;
+        let no_puts = sample(9, 4) == 0;
+        let no_deletes = sample(9, 5) == 0;
+        Watch { keys, previous, no_puts, no_deletes, stale: has_random_keys && sample(4, 7) == 0 }.to_bytes()
     }
 
     /// The pause of a client before its `number`-th generated operation.
@@ -421,30 +431,35 @@ impl Workload {
     }
 
     fn store_command(&self, choose: Chooser, client: u8, number: u32, position: u64, is_read: bool) -> StoreCommand {
-        let draw = |low, high, what: u64| {
-            choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
+        let sample = |low, high, decision: u64| {
+            choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
         };
-        let key = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
+        let key = format!("k{}", sample(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
         if is_read {
-            return match draw(0, 19, 1) {
+            return match sample(0, 19, 1) {
                 0 | 1 => StoreCommand::Count,
                 2 | 3 => StoreCommand::Exists(key),
                 // A `list` operation involves all keys, which makes histories expensive to check. So most runs have
                 // none.
                 4 if choose.chance(250_000, Stream::Operation, &[u64::MAX]) => {
-                    let prefix = if draw(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
-                    StoreCommand::List { prefix, limit: draw(0, 5, 6) as u32, from: key, keys_only: draw(0, 1, 7) == 0 }
+                    let prefix = if sample(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
+                    StoreCommand::List {
+                        prefix,
+                        limit: sample(0, 5, 6) as u32,
+                        from: key,
+                        keys_only: sample(0, 1, 7) == 0,
+                    }
                 }
                 _ => StoreCommand::Get(key),
             };
         }
-        let roll = draw(0, 99, 2);
+        let roll = sample(0, 99, 2);
         let deletes = u64::from(self.deletes.0);
         let cas = u64::from(self.cas.0);
         let value = self.padded(format!("{client}.{number}.{position}"));
         if roll < deletes {
             StoreCommand::Delete(key)
-        } else if roll < deletes + cas && draw(0, 7, 5) == 0 {
+        } else if roll < deletes + cas && sample(0, 7, 5) == 0 {
             StoreCommand::Absent(key, value)
         } else if roll < deletes + cas {
             StoreCommand::Cas(key, self.guess_expected_value(choose, client, number, position), value)
@@ -456,11 +471,11 @@ impl Workload {
     /// Guesses the expected value for a compare-and-set: a value that some client might have written recently. If the
     /// expected value never matched, compare-and-set would test nothing.
     fn guess_expected_value(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
-        let draw = |high, what: u64| {
-            choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
+        let sample = |high, decision: u64| {
+            choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, decision])
         };
-        let writer = draw(u64::from(client) + 1, 3);
-        let operations_ago = 1 + draw(3, 4);
+        let writer = sample(u64::from(client) + 1, 3);
+        let operations_ago = 1 + sample(3, 4);
         self.padded(format!("{writer}.{}.0", u64::from(number).saturating_sub(operations_ago).max(1)))
     }
 

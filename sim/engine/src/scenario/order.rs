@@ -22,9 +22,9 @@ pub enum Order {
     #[default]
     Independent,
     /// `order priorities links|nodes step=TIME`: each message is delayed by a multiple of `step` that depends on the
-    /// message's priority. Priorities are random, and are drawn again at every `rerank` of the plan.
+    /// message's priority. Priorities are random, and are chosen again at every `rerank` of the plan.
     Priorities {
-        by: RankedBy,
+        ranked_by: RankedBy,
         /// The difference in delay between two adjacent priorities.
         step: Nanos,
     },
@@ -33,7 +33,7 @@ pub enum Order {
         from: NodeId,
         to: NodeId,
         /// The additional delay.
-        by: Nanos,
+        delay: Nanos,
     },
 }
 
@@ -49,9 +49,9 @@ impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Order::Independent => f.write_str("order independent"),
-            Order::Priorities { by: RankedBy::Links, step } => write!(f, "order priorities links step={step}"),
-            Order::Priorities { by: RankedBy::Nodes, step } => write!(f, "order priorities nodes step={step}"),
-            Order::SlowLink { from, to, by } => write!(f, "order slow-link {from}>{to} {by}"),
+            Order::Priorities { ranked_by: RankedBy::Links, step } => write!(f, "order priorities links step={step}"),
+            Order::Priorities { ranked_by: RankedBy::Nodes, step } => write!(f, "order priorities nodes step={step}"),
+            Order::SlowLink { from, to, delay } => write!(f, "order slow-link {from}>{to} {delay}"),
         }
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Order, String> {
     match rest.next("independent, priorities or slow-link")? {
         "independent" => Ok(Order::Independent),
         "priorities" => {
-            let by = match rest.next("links or nodes")? {
+            let ranked_by = match rest.next("links or nodes")? {
                 "links" => RankedBy::Links,
                 "nodes" => RankedBy::Nodes,
                 other => return Err(unknown_token("priority scope", other, ["links", "nodes"])),
@@ -71,12 +71,12 @@ pub(super) fn read(rest: &mut Tokens<'_>) -> Result<Order, String> {
                 Some((key, _)) => return Err(unknown_token("key", key, ["step"])),
                 None => return Err("expected step=TIME, the difference in delay between adjacent priorities".into()),
             };
-            Ok(Order::Priorities { by, step })
+            Ok(Order::Priorities { ranked_by, step })
         }
         "slow-link" => {
             let link = rest.next("a link, such as n0>n1")?;
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
-            Ok(Order::SlowLink { from: node(from)?, to: node(to)?, by: duration(rest.next("a length of time")?)? })
+            Ok(Order::SlowLink { from: node(from)?, to: node(to)?, delay: duration(rest.next("a length of time")?)? })
         }
         other => Err(unknown_token("order", other, ["independent", "priorities", "slow-link"])),
     }
@@ -88,7 +88,7 @@ impl Order {
         match self {
             Order::Independent => (None, Nanos::ZERO),
             Order::Priorities { step, .. } => (None, step),
-            Order::SlowLink { from, to, by } => (Some((Endpoint::Node(from), Endpoint::Node(to))), by),
+            Order::SlowLink { from, to, delay } => (Some((Endpoint::Node(from), Endpoint::Node(to))), delay),
         }
     }
 
@@ -97,7 +97,7 @@ impl Order {
         match self {
             Order::Independent => Nanos::ZERO,
             Order::Priorities { step, .. } => step.times(RANKS - 1),
-            Order::SlowLink { by, .. } => by,
+            Order::SlowLink { delay, .. } => delay,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Parses the text of a scenario. Every error has a line number, and suggests a similar known word if there is one. A
+//! Parses the text of a scenario. Every error has a line number, and suggests a similar keyword if there is one. A
 //! parsed scenario has passed [`super::check`].
 
 use super::{
@@ -19,15 +19,16 @@ use std::str::FromStr;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct ParseError {
-    /// The line number, from 1.
+    /// The number of the line that has the error, starting at 1.
     pub line: usize,
+    /// What is wrong with the line, often with a hint on how to fix it.
     pub message: String,
 }
 
-/// The settings in parts per million. They also take a percentage.
+/// The settings that are probabilities in parts per million. They also accept a percentage.
 const CHANCES: [&str; 8] = ["drop", "duplicate", "reorder", "late", "damage", "lost", "torn", "slow"];
-/// An error lists the valid words if there are at most this many.
-const LISTED_WORDS_MAX: usize = 50;
+/// An error lists the valid keywords if there are at most this many.
+const LISTED_NAMES_MAX: usize = 50;
 
 /// The maximum size of a scenario file in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -40,15 +41,19 @@ impl FromStr for Scenario {
     }
 }
 
-/// Parses a scenario. Also returns the line numbers, from 1, of its plan and of its overrides.
+/// Parses a scenario. Also returns the line numbers, starting at 1, of its plan and of its overrides.
+///
+/// # Errors
+///
+/// Returns the first error in the syntax, or else the first validation error.
 pub fn with_line_numbers(text: &str) -> Result<(Scenario, Vec<usize>, Vec<usize>), ParseError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
     }
     let mut reader = Reader::default();
     for (line_number, line) in (1..).zip(text.lines()) {
-        let words = split(line).map_err(|message| ParseError { line: line_number, message })?;
-        reader.read_line(line_number, &words).map_err(|message| ParseError { line: line_number, message })?;
+        let tokens = split(line).map_err(|message| ParseError { line: line_number, message })?;
+        reader.read_line(line_number, &tokens).map_err(|message| ParseError { line: line_number, message })?;
     }
     reader.finish()?;
     Ok((reader.scenario, reader.plan_line_numbers, reader.override_line_numbers))
@@ -66,14 +71,14 @@ struct Reader {
 }
 
 impl Reader {
-    fn read_line(&mut self, line_number: usize, words: &[Token]) -> Result<(), String> {
-        let Some(first) = words.first() else { return Ok(()) };
+    fn read_line(&mut self, line_number: usize, tokens: &[Token]) -> Result<(), String> {
+        let Some(first) = tokens.first() else { return Ok(()) };
         let name = first.unquoted().ok_or("a directive must not be quoted")?;
-        let mut rest = Tokens { words: &words[1..] };
+        let mut rest = Tokens { tokens: &tokens[1..] };
         let directives = DIRECTIVES.iter().map(|(name, ..)| *name);
         let is_assertion = name == "expect" && rest.peek() == Some("leader");
         if is_assertion || ClientId::parse(name).is_some() || faults::NAMES.contains(&name) {
-            return self.plan_line(line_number, &Condition::Next, words);
+            return self.plan_line(line_number, &Condition::Next, tokens);
         }
         let Some(directive) = directives.clone().find(|directive| *directive == name) else {
             return Err(unknown_token("directive", name, directives.chain(faults::NAMES.iter().copied())));
@@ -84,7 +89,7 @@ impl Reader {
         match directive {
             "at" | "when" | "before" | "after" => {
                 let condition = self.condition(directive, &mut rest)?;
-                return self.plan_line(line_number, &condition, rest.words);
+                return self.plan_line(line_number, &condition, rest.tokens);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
@@ -110,8 +115,8 @@ impl Reader {
     }
 
     fn plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Token]) -> Result<(), String> {
-        for words in self.scenario.sites.expand(rest)? {
-            let mut rest = Tokens { words: &words };
+        for tokens in self.scenario.sites.expand(rest)? {
+            let mut rest = Tokens { tokens: &tokens };
             self.scenario.plan.push(Line { condition: condition.clone(), action: Action::read(&mut rest)? });
             self.plan_line_numbers.push(line_number);
             rest.expect_end()?;
@@ -131,7 +136,7 @@ impl Reader {
             }
             "expect" => scenario.expect = expectation(rest)?,
             "cluster" => {
-                self.has_client_count = rest.words.iter().any(|word| word.bytes.starts_with(b"clients="));
+                self.has_client_count = rest.tokens.iter().any(|token| token.bytes.starts_with(b"clients="));
                 record(&mut scenario.cluster, rest)?;
             }
             "reaches" => scenario.reaches = coverage_points(rest)?,
@@ -204,90 +209,103 @@ impl Reader {
     }
 }
 
-/// The remaining words of a line.
+/// The remaining tokens of a line.
 pub(crate) struct Tokens<'a> {
-    words: &'a [Token],
+    tokens: &'a [Token],
 }
 
 impl<'a> Tokens<'a> {
-    /// The next word, which must not be quoted. `what` describes the expected word in errors.
-    pub fn next(&mut self, what: &str) -> Result<&'a str, String> {
-        let word = self.word(what)?;
-        word.unquoted().ok_or_else(|| format!("{} must not be quoted; expected {what}", word.to_text()))
+    /// Consumes the next token, which must not be quoted. `expected` describes the expected token in errors.
+    pub fn next(&mut self, expected: &str) -> Result<&'a str, String> {
+        let token = self.next_token(expected)?;
+        token.unquoted().ok_or_else(|| format!("{} must not be quoted; expected {expected}", token.to_text()))
     }
 
-    /// The next word, quoted or not.
-    pub fn word(&mut self, what: &str) -> Result<&'a Token, String> {
+    /// Consumes the next token, quoted or not. `expected` describes the expected token in errors.
+    pub fn next_token(&mut self, expected: &str) -> Result<&'a Token, String> {
         let (first, rest) =
-            self.words.split_first().ok_or_else(|| format!("expected {what}, found the end of the line"))?;
-        self.words = rest;
+            self.tokens.split_first().ok_or_else(|| format!("expected {expected}, found the end of the line"))?;
+        self.tokens = rest;
         Ok(first)
     }
 
-    /// The next word if it is unquoted, without consuming it.
+    /// Returns the next token if it is unquoted, without consuming it.
     pub fn peek(&self) -> Option<&'a str> {
-        self.words.first().and_then(Token::unquoted)
+        self.tokens.first().and_then(Token::unquoted)
     }
 
-    /// Consumes the next word if it equals `word`.
-    pub fn take(&mut self, word: &str) -> bool {
-        let found = self.peek() == Some(word);
+    /// Consumes the next token if it equals `keyword`, and returns whether it did.
+    pub fn take(&mut self, keyword: &str) -> bool {
+        let found = self.peek() == Some(keyword);
         if found {
-            self.words = &self.words[1..];
+            self.tokens = &self.tokens[1..];
         }
         found
     }
 
-    /// Consumes the next word if it has the form `key=value`.
+    /// Consumes the next token if it has the form `key=value`.
     pub fn pair(&mut self) -> Option<(&'a str, &'a str)> {
-        let pair = self.peek().and_then(|word| word.split_once('='));
+        let pair = self.peek().and_then(|token| token.split_once('='));
         if pair.is_some() {
-            self.words = &self.words[1..];
+            self.tokens = &self.tokens[1..];
         }
         pair
     }
 
-    pub fn contains(&self, word: &str) -> bool {
-        self.words.iter().any(|it| it.unquoted() == Some(word))
+    pub fn contains(&self, keyword: &str) -> bool {
+        self.tokens.iter().any(|token| token.unquoted() == Some(keyword))
     }
 
     pub fn is_at_end(&self) -> bool {
-        self.words.is_empty()
+        self.tokens.is_empty()
     }
 
     fn expect_end(&self) -> Result<(), String> {
-        match self.words.first() {
-            Some(word) if word.unquoted().is_some_and(|it| it.starts_with("times=")) => {
+        match self.tokens.first() {
+            Some(token) if token.unquoted().is_some_and(|text| text.starts_with("times=")) => {
                 Err("this line cannot repeat; write it several times".into())
             }
-            Some(word) => Err(format!("unexpected word: {}", word.to_text())),
+            Some(token) => Err(format!("unexpected word: {}", token.to_text())),
             None => Ok(()),
         }
     }
 }
 
+/// Parses the value of the directive `refinement`.
+///
+/// # Errors
+///
+/// Fails unless `name` is `off`, `on` or `only`.
 pub fn refinement(name: &str) -> Result<Refinement, String> {
     let all = [Refinement::Off, Refinement::On, Refinement::Only];
     let found = all.into_iter().find(|setting| setting.name() == name);
     found.ok_or_else(|| unknown_token("setting", name, all.map(Refinement::name)))
 }
 
-/// The error text for an unknown `name`. It suggests the closest word in `known`, or else lists all of them.
-pub(crate) fn unknown_token<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
-    // The closest word would be a setting with another meaning.
+/// The error text for an unknown `name` of the given `category`. It suggests the most similar name in `known`, or else
+/// lists all of them.
+pub(crate) fn unknown_token<'a>(
+    category: &str,
+    name: &str,
+    known: impl IntoIterator<Item = &'a str> + Clone,
+) -> String {
+    // These settings were removed. The most similar name would be a setting with another meaning, so none is suggested.
     if ["implicit_commit", "index_exclusivity"].contains(&name) {
         return format!("the setting \"{name}\" no longer exists; remove it");
     }
     let lowercase = name.to_lowercase();
-    let distances = known.clone().into_iter().map(|it| (strsim::osa_distance(&lowercase, &it.to_lowercase()), it));
+    let distances = known
+        .clone()
+        .into_iter()
+        .map(|candidate| (strsim::osa_distance(&lowercase, &candidate.to_lowercase()), candidate));
     match distances.min().filter(|(distance, _)| *distance <= (name.chars().count() / 3).max(1)) {
-        Some((_, suggestion)) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
+        Some((_, suggestion)) => format!("unknown {category} \"{name}\"; did you mean \"{suggestion}\"?"),
         None => {
             let all: Vec<&str> = known.into_iter().collect();
-            if all.len() > LISTED_WORDS_MAX {
-                return format!("unknown {what} \"{name}\"; see docs/reference/scenarios.md");
+            if all.len() > LISTED_NAMES_MAX {
+                return format!("unknown {category} \"{name}\"; see docs/reference/scenarios.md");
             }
-            format!("unknown {what} \"{name}\"; there are {}", all.join(", "))
+            format!("unknown {category} \"{name}\"; there are {}", all.join(", "))
         }
     }
 }
@@ -304,7 +322,7 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Tokens<'_>) -> Result
         let per_million = Percent::read(value)
             .ok()
             .filter(|_| CHANCES.contains(&key))
-            .map(|it| (u32::from(it.0) * 10_000).to_string());
+            .map(|percent| (u32::from(percent.0) * 10_000).to_string());
         match record.set(key, per_million.as_deref().unwrap_or(value)) {
             Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
             None => {
@@ -332,16 +350,17 @@ fn expectation(rest: &mut Tokens<'_>) -> Result<Expect, String> {
     }
 }
 
+/// Parses the rest of a `reaches` line: names of coverage goals or counters, each with an optional count.
 fn coverage_points(rest: &mut Tokens<'_>) -> Result<Vec<(String, u64)>, String> {
-    let mut situations = Vec::new();
-    while situations.is_empty() || !rest.is_at_end() {
-        let word = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
-        let (name, count) = word.split_once('=').unwrap_or((word, "1"));
+    let mut goals = Vec::new();
+    while goals.is_empty() || !rest.is_at_end() {
+        let token = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
+        let (name, count) = token.split_once('=').unwrap_or((token, "1"));
         let count = count.parse().ok().filter(|count| *count > 0);
-        let count = count.ok_or_else(|| format!("{word}: expected a count of at least 1"))?;
-        situations.push((current_variant_name(name), count));
+        let count = count.ok_or_else(|| format!("{token}: expected a count of at least 1"))?;
+        goals.push((current_variant_name(name), count));
     }
-    Ok(situations)
+    Ok(goals)
 }
 
 /// Translates the former name of a variant in a `reaches` line, so that existing scenario files stay valid.
@@ -370,7 +389,11 @@ fn current_variant_name(name: &str) -> String {
     format!("{enum_name}::{variant}")
 }
 
-/// Parses a decimal or hexadecimal seed.
+/// Parses a seed, which is decimal, or hexadecimal with the prefix `0x`.
+///
+/// # Errors
+///
+/// Fails unless `text` is a whole number below 2^64.
 pub fn seed(text: &str) -> Result<u64, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),
@@ -401,7 +424,7 @@ fn liveness(rest: &mut Tokens<'_>) -> Result<Liveness, String> {
 
 /// Parses the event of a `when` line, or of a `before` line if `before` is set.
 fn trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
-    let who = match rest.next("a node, any or leader")? {
+    let selector = match rest.next("a node, any or leader")? {
         "any" => NodeSelector::Any,
         "leader" => NodeSelector::Leader,
         name => NodeSelector::Node(node(name)?),
@@ -415,7 +438,8 @@ fn trigger(before: bool, rest: &mut Tokens<'_>) -> Result<Trigger, String> {
             found.ok_or_else(|| unknown_token("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
-    let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Nanos::ZERO };
+    let mut trigger =
+        Trigger { selector, event, index: None, view: None, peer: None, nth: 1, before, delay: Nanos::ZERO };
     let peer_key = match event {
         EventKind::Sends(_) => "to",
         EventKind::Receives(_) => "from",

@@ -8,7 +8,9 @@ use iosdb_core::{Nanos, NodeId, Time, View};
 /// One line of the plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
+    /// When the action is performed.
     pub condition: Condition,
+    /// The fault, request or assertion.
     pub action: Action,
 }
 
@@ -21,8 +23,8 @@ pub enum Condition {
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
-    /// `after cX.N`: the N-th operation of client X has ended. The operation was answered or refused, or the client
-    /// gave up. Operations are counted from 1, in the order in which they start.
+    /// `after cX.N`: the N-th operation of client X has completed. The operation got a reply or was rejected, or the
+    /// client gave up. Operations are counted from 1, in the order in which they start.
     After {
         client: u8,
         /// The operation's number, from 1.
@@ -33,7 +35,7 @@ pub enum Condition {
 /// A protocol event that a line waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trigger {
-    pub who: NodeSelector,
+    pub selector: NodeSelector,
     pub event: EventKind,
     /// Matches only this index.
     pub index: Option<u64>,
@@ -58,7 +60,7 @@ pub struct Trigger {
 pub enum NodeSelector {
     Node(NodeId),
     Any,
-    /// A member that leads at that moment, according to its own trace events (from `Leading` to `SteppedDown`).
+    /// A member that leads when the event occurs, according to its own trace events (from `Leading` to `SteppedDown`).
     Leader,
 }
 
@@ -78,7 +80,7 @@ impl Endpoint {
     }
 }
 
-/// A decision that the scenario fixes, so that the simulator does not draw it at random. An override applies only in
+/// A decision that the scenario fixes, so that the simulator does not make it at random. An override applies only in
 /// the safety phase, which is the first phase of a run, when faults are injected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Override {

@@ -13,13 +13,13 @@ use std::fmt;
 const EXPLANATION_WIDTH: usize = 118;
 
 impl Scenario {
-    /// The text of the scenario, with a comment below the first line. `story` is the text of that comment, a
-    /// description of the scenario in prose.
-    pub fn with_explanation(&self, story: &str) -> String {
+    /// The text of the scenario, with `explanation` as a comment below the first line. The comment is wrapped to the
+    /// width of a line.
+    pub fn with_explanation(&self, explanation: &str) -> String {
         let text = self.to_string();
         let (header, rest) = text.split_once('\n').expect("a scenario has several lines");
         let mut lines = vec![header.to_string()];
-        for paragraph in story.lines() {
+        for paragraph in explanation.lines() {
             let mut line = String::from("#");
             for word in paragraph.split_whitespace() {
                 if line.len() + word.len() >= EXPLANATION_WIDTH && line.len() > 1 {
@@ -74,9 +74,9 @@ impl fmt::Display for Scenario {
             writeln!(f, "run {}", self.run)?;
         }
         if !self.reaches.is_empty() {
-            let word =
+            let format_goal =
                 |(name, count): &(String, u64)| if *count == 1 { name.clone() } else { format!("{name}={count}") };
-            writeln!(f, "reaches {}", self.reaches.iter().map(word).collect::<Vec<_>>().join(" "))?;
+            writeln!(f, "reaches {}", self.reaches.iter().map(format_goal).collect::<Vec<_>>().join(" "))?;
         }
         if self.liveness != self.implied_liveness() {
             writeln!(f, "{}", self.liveness)?;
@@ -128,7 +128,7 @@ impl fmt::Display for Condition {
 
 impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", if self.before { "before" } else { "when" }, self.who, self.event)?;
+        write!(f, "{} {} {}", if self.before { "before" } else { "when" }, self.selector, self.event)?;
         if let Some(peer) = self.peer {
             let key = if matches!(self.event, EventKind::Receives(_)) { "from" } else { "to" };
             write!(f, " {key}={peer}")?;
@@ -188,8 +188,8 @@ impl fmt::Display for Operation {
         if self.mode != ReadMode::Leader {
             write!(f, "{} ", self.mode)?;
         }
-        for (position, verb) in self.commands.iter().enumerate() {
-            write!(f, "{}{verb}", if position == 0 { "" } else { "; " })?;
+        for (position, command) in self.commands.iter().enumerate() {
+            write!(f, "{}{command}", if position == 0 { "" } else { "; " })?;
         }
         Ok(())
     }
@@ -209,14 +209,14 @@ impl fmt::Display for Override {
                 write_pair(f, "index", *index)?;
                 write_pair(f, "nth", *nth)?;
                 match effect {
-                    Delivery::Delay(span) | Delivery::Duplicate(span) => write!(f, " {span}"),
+                    Delivery::Delay(duration) | Delivery::Duplicate(duration) => write!(f, " {duration}"),
                     Delivery::Drop => Ok(()),
                 }
             }
             Override::Sync { node, nth, effect } => {
                 write!(f, "set sync {node} nth={nth} ")?;
                 match effect {
-                    SyncEffect::Latency(span) => span.fmt(f),
+                    SyncEffect::Latency(duration) => duration.fmt(f),
                     SyncEffect::Lost => f.write_str("lost"),
                     SyncEffect::Kept => f.write_str("kept"),
                     SyncEffect::Torn => f.write_str("torn"),

@@ -1,6 +1,7 @@
 //! The directives `zones`, `round-trips` and `syncs`.
 //!
-//! In a plan, the name of a zone is short for its members. The parser replaces it, so no fault knows of zones.
+//! In a plan, the name of a zone is short for its members. The parser replaces the name by those members, so the faults
+//! need not know about zones.
 
 use super::{
     Endpoint, Scenario, check,
@@ -10,37 +11,45 @@ use super::{
 use iosdb_core::{Nanos, NodeId, NodeSet, check_zone};
 use std::{collections::BTreeMap, fmt};
 
-/// These words have a meaning where a plan may name a zone.
+/// The keywords that can appear where a plan may name a zone. They are not allowed as names of zones.
 const RESERVED: [&str; 11] =
     ["all", "any", "auto", "follower", "it", "leader", "new", "none", "oneway", "rest", "same"];
 
+/// The zones of a scenario, and the latencies that depend on them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sites {
-    /// The members and clients of each zone. The others are near to all.
+    /// The members and clients of each zone. An endpoint without a zone has no additional delay to any other endpoint.
     pub zones: BTreeMap<String, Vec<Endpoint>>,
-    /// Half of it adds to the delay of each message between the two zones.
+    /// The round-trip time between two zones. Half of it is added to the delay of each message between them.
     pub round_trips: BTreeMap<(String, String), Nanos>,
     /// Replaces the latency of the disks in a zone.
     pub syncs: BTreeMap<String, Nanos>,
 }
 
 impl Sites {
+    /// The zone of a member or client, if it has one.
     pub fn zone_of(&self, end: Endpoint) -> Option<&String> {
         self.zones.iter().find(|(_, ends)| ends.contains(&end)).map(|(zone, _)| zone)
     }
 
+    /// The members in a zone.
+    ///
+    /// # Panics
+    ///
+    /// Panics if there is no such zone.
     pub fn members(&self, zone: &str) -> NodeSet {
         let member = |end: &Endpoint| if let Endpoint::Node(id) = end { Some(*id) } else { None };
         self.zones[zone].iter().filter_map(member).collect()
     }
 
-    /// What a message takes on top of the delay of its link.
+    /// The time that a message takes because of the distance between zones, in addition to the delay of its link.
     pub fn distance(&self, from: Endpoint, to: Endpoint) -> Nanos {
         let ends = [self.zone_of(from), self.zone_of(to)];
         let pair = self.round_trips.iter().find(|((a, b), _)| ends.contains(&Some(a)) && ends.contains(&Some(b)));
         pair.map_or(Nanos::ZERO, |(_, time)| Nanos(time.0 / 2))
     }
 
+    /// The latency of the member's disk, if its zone sets one.
     pub fn sync(&self, id: NodeId) -> Option<Nanos> {
         self.syncs.get(self.zone_of(Endpoint::Node(id))?).copied()
     }
@@ -90,40 +99,40 @@ impl Sites {
             })?;
             check::time(*time)
         };
-        self.zones.iter().try_for_each(zone).map_err(|why| ("zones", why))?;
+        self.zones.iter().try_for_each(zone).map_err(|message| ("zones", message))?;
         let round_trips = self.round_trips.iter().try_for_each(|((a, b), time)| delay(a, time).and(delay(b, time)));
-        round_trips.map_err(|why| ("round-trips", why))?;
-        self.syncs.iter().try_for_each(|(name, time)| delay(name, time)).map_err(|why| ("syncs", why))
+        round_trips.map_err(|message| ("round-trips", message))?;
+        self.syncs.iter().try_for_each(|(name, time)| delay(name, time)).map_err(|message| ("syncs", message))
     }
 
-    /// The actions that `words` stand for. A fault of one member becomes one for each member of the zone.
-    pub(super) fn expand(&self, words: &[Token]) -> Result<Vec<Vec<Token>>, String> {
-        let word = |at: usize| words.get(at).and_then(Token::unquoted).unwrap_or_default();
+    /// The actions that `tokens` stand for. A fault of one member becomes one fault for each member of the zone.
+    pub(super) fn expand(&self, tokens: &[Token]) -> Result<Vec<Vec<Token>>, String> {
+        let token_at = |at: usize| tokens.get(at).and_then(Token::unquoted).unwrap_or_default();
         let members = |zone: &str| match self.members(zone) {
             members if members.is_empty() => Err(format!("the zone {zone} has no member")),
             members => Ok(members.iter().map(|id| id.to_string()).collect::<Vec<_>>()),
         };
-        let at = if word(1) == "auto" { 2 } else { 1 };
-        match word(0) {
+        let at = if token_at(1) == "auto" { 2 } else { 1 };
+        match token_at(0) {
             "partition" | "expect" | "members" | "date" if !self.zones.is_empty() => {
                 let names = |name: &str| match self.zones.get(name) {
                     None => Ok(vec![name.to_owned()]),
-                    Some(ends) if word(0) == "partition" => Ok(ends.iter().map(Endpoint::to_string).collect()),
+                    Some(ends) if token_at(0) == "partition" => Ok(ends.iter().map(Endpoint::to_string).collect()),
                     Some(_) => members(name),
                 };
-                let text = words[1..].iter().map(Token::to_text).collect::<Vec<_>>().join(" ").replace('|', " | ");
+                let text = tokens[1..].iter().map(Token::to_text).collect::<Vec<_>>().join(" ").replace('|', " | ");
                 let names = text.split_whitespace().map(names).collect::<Result<Vec<_>, _>>()?;
-                Ok(vec![split(&format!("{} {}", word(0), names.concat().join(" ")))?])
+                Ok(vec![split(&format!("{} {}", token_at(0), names.concat().join(" ")))?])
             }
-            _ if self.zones.contains_key(word(at)) && Endpoint::parse(word(0)).is_err() => {
+            _ if self.zones.contains_key(token_at(at)) && Endpoint::parse(token_at(0)).is_err() => {
                 let action = |name: String| {
-                    let mut words = words.to_vec();
-                    words[at].bytes = name.into_bytes();
-                    words
+                    let mut tokens = tokens.to_vec();
+                    tokens[at].bytes = name.into_bytes();
+                    tokens
                 };
-                Ok(members(word(at))?.into_iter().map(action).collect())
+                Ok(members(token_at(at))?.into_iter().map(action).collect())
             }
-            _ => Ok(vec![words.to_vec()]),
+            _ => Ok(vec![tokens.to_vec()]),
         }
     }
 }

@@ -1,80 +1,81 @@
-//! Splits a scenario line into words, and formats bytes as a word.
+//! Splits a scenario line into tokens, and formats bytes as a token.
 
 use super::{ClientId, command::split_command, faults};
 use std::fmt::Write;
 
-/// One word of a line.
+/// One token of a line: a text without spaces, or a quoted string.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// The content of the word, with escapes resolved.
+    /// The content of the token, with escapes resolved.
     pub bytes: Vec<u8>,
-    /// Whether it was written in quotes; a quoted word is never a keyword.
+    /// Whether the token was written in quotes. A quoted token is never a keyword.
     pub quoted: bool,
 }
 
 impl Token {
-    /// The word as a keyword, number or name; `None` if it was quoted.
+    /// The token as a keyword, number or name; `None` if it was quoted.
     pub fn unquoted(&self) -> Option<&str> {
         if self.quoted { None } else { std::str::from_utf8(&self.bytes).ok() }
     }
 
-    /// The word as it could appear in a scenario file.
+    /// The token as it could appear in a scenario file.
     pub fn to_text(&self) -> String {
         if self.quoted { quote(&self.bytes) } else { String::from_utf8_lossy(&self.bytes).into_owned() }
     }
 }
 
-/// Splits a line into words. A `#` at the beginning of a word starts a comment. A command of the interactive client
-/// has its own rules for quotes, so it becomes one quoted word.
+/// Splits a line into tokens. A `#` at the beginning of a token starts a comment. A command of the interactive client
+/// has its own rules for quotes, so it becomes one quoted token.
 pub fn split(line: &str) -> Result<Vec<Token>, String> {
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     let mut rest = line.trim_start();
     let mut may_be_request = true;
     while !rest.is_empty() && !rest.starts_with('#') {
-        let (word, after) = match rest.strip_prefix('"') {
+        let (token, after) = match rest.strip_prefix('"') {
             Some(after_quote) => quoted_token(after_quote)?,
-            None => bare_word(rest)?,
+            None => bare_token(rest)?,
         };
-        let name = word.unquoted().unwrap_or_default();
+        let name = token.unquoted().unwrap_or_default();
         let is_request = may_be_request && ClientId::parse(name).is_some();
-        let is_condition = !words.is_empty() || ["at", "after", "when", "before"].contains(&name);
+        let is_condition = !tokens.is_empty() || ["at", "after", "when", "before"].contains(&name);
         may_be_request &= is_condition && !is_request && !faults::NAMES.contains(&name);
-        words.push(word);
+        tokens.push(token);
         rest = after.trim_start();
         if is_request && !matches!(rest.split_whitespace().next(), Some("lock" | "unlock" | "propose" | "query")) {
-            rest = push_command(rest, &mut words)?;
+            rest = push_command(rest, &mut tokens)?;
         }
     }
-    Ok(words)
+    Ok(tokens)
 }
 
-/// Takes a command, and an expected value that is quoted in a way that only the client knows. Returns the rest.
-fn push_command<'l>(line: &'l str, words: &mut Vec<Token>) -> Result<&'l str, String> {
+/// Appends the command at the start of `line` as one token. If an expected value follows that uses the client's quoting
+/// (single quotes or JSON), that value is appended too. Returns the rest of the line.
+fn push_command<'l>(line: &'l str, tokens: &mut Vec<Token>) -> Result<&'l str, String> {
     let (command, rest) = split_command(line);
-    words.push(Token { bytes: command.trim_end().into(), quoted: true });
+    tokens.push(Token { bytes: command.trim_end().into(), quoted: true });
     let value = rest.strip_prefix("expect ").map(str::trim_start).filter(|value| has_client_quotes(value.as_bytes()));
     let Some((value, rest)) = value.map(split_command) else { return Ok(rest) };
-    words.push(Token { bytes: b"expect".into(), quoted: false });
+    tokens.push(Token { bytes: b"expect".into(), quoted: false });
     let values = iosdb_store::text::words(value.trim_end()).map_err(|error| error.0)?;
-    words.extend(values.into_iter().map(|bytes| Token { bytes, quoted: true }));
+    tokens.extend(values.into_iter().map(|bytes| Token { bytes, quoted: true }));
     Ok(rest)
 }
 
-/// Whether a word begins with a single quote, or like JSON.
-pub(super) fn has_client_quotes(word: &[u8]) -> bool {
-    matches!(word, [b'\'' | b'{' | b'[', ..])
+/// Whether a token begins with a single quote, or like JSON.
+pub(super) fn has_client_quotes(token: &[u8]) -> bool {
+    matches!(token, [b'\'' | b'{' | b'[', ..])
 }
 
-fn bare_word(text: &str) -> Result<(Token, &str), String> {
+fn bare_token(text: &str) -> Result<(Token, &str), String> {
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
-    let (word, rest) = text.split_at(end);
-    if word.contains('"') {
-        return Err(format!("a quote in the middle of {word}; quote the whole word, as in \"a \\\"b\\\"\""));
+    let (token, rest) = text.split_at(end);
+    if token.contains('"') {
+        return Err(format!("a quote in the middle of {token}; quote the whole word, as in \"a \\\"b\\\"\""));
     }
-    Ok((Token { bytes: word.as_bytes().to_vec(), quoted: false }, rest))
+    Ok((Token { bytes: token.as_bytes().to_vec(), quoted: false }, rest))
 }
 
-/// Parses the rest of a word after its opening quote.
+/// Parses the rest of a token after its opening quote.
 fn quoted_token(text: &str) -> Result<(Token, &str), String> {
     let mut bytes = Vec::new();
     let mut chars = text.char_indices();
@@ -104,7 +105,7 @@ fn quoted_token(text: &str) -> Result<(Token, &str), String> {
     Err("a quoted word does not end on its line".into())
 }
 
-/// Formats a byte string as a word: unquoted if that is unambiguous, otherwise in quotes.
+/// Formats a byte string as a token: unquoted if that is unambiguous, otherwise in quotes.
 pub fn token_of(bytes: &[u8]) -> String {
     let needs_no_quotes = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\#;=".contains(byte);
     match std::str::from_utf8(bytes) {
@@ -133,10 +134,10 @@ mod tests {
     use super::*;
 
     fn check(line: &str, expected: &[(&[u8], bool)]) {
-        let words = split(line).unwrap();
+        let tokens = split(line).unwrap();
         let expected: Vec<Token> =
             expected.iter().map(|(bytes, quoted)| Token { bytes: bytes.to_vec(), quoted: *quoted }).collect();
-        assert_eq!(words, expected, "{line}");
+        assert_eq!(tokens, expected, "{line}");
     }
 
     #[test]
@@ -158,9 +159,9 @@ mod tests {
     fn all_bytes_round_trip() {
         for byte in 0..=255u8 {
             for bytes in [vec![byte], vec![b'a', byte], vec![byte, b' ', byte]] {
-                let words = split(&token_of(&bytes)).unwrap();
-                assert_eq!(words.len(), 1, "{bytes:?}");
-                assert_eq!(words[0].bytes, bytes);
+                let tokens = split(&token_of(&bytes)).unwrap();
+                assert_eq!(tokens.len(), 1, "{bytes:?}");
+                assert_eq!(tokens[0].bytes, bytes);
             }
         }
         assert_eq!(token_of(b""), "\"\"");

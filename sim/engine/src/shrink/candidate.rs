@@ -1,8 +1,8 @@
 //! A scenario as lines of text that can be removed and changed.
 //!
-//! Shrinking works on the text for two reasons. The text leaves out default values, so removing a word resets a setting
-//! to its default. And people will read the text, so it should be as short as possible. A draft need not be a valid
-//! scenario; parsing shows whether it is.
+//! Shrinking works on the text for two reasons. The text leaves out default values, so removing a token resets a
+//! setting to its default. And people will read the text, so it should be as short as possible. A candidate need not be
+//! a valid scenario; parsing shows whether it is.
 
 use crate::scenario::Scenario;
 use iosdb_core::Nanos;
@@ -20,9 +20,11 @@ pub(crate) struct Candidate {
 /// The length of a scenario's text. Sizes are compared by lines first, then by words, then by characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Size {
-    /// All lines, including the seed and other directives.
+    /// The number of lines, including the seed and other directives.
     pub lines: usize,
+    /// The number of words, separated by whitespace.
     pub words: usize,
+    /// The number of bytes, without line breaks.
     pub characters: usize,
 }
 
@@ -31,7 +33,7 @@ impl Candidate {
         Self { lines: scenario.to_string().lines().map(str::to_string).collect() }
     }
 
-    /// Parses the draft; `None` if it is not a valid scenario.
+    /// Parses the candidate; `None` if it is not a valid scenario.
     pub(crate) fn read(&self) -> Option<Scenario> {
         self.lines.iter().map(|line| format!("{line}\n")).collect::<String>().parse().ok()
     }
@@ -58,11 +60,11 @@ impl Candidate {
     }
 
     pub(crate) fn without_lines(&self, removed: &[usize]) -> Self {
-        let kept = self.lines.iter().enumerate().filter(|(position, _)| !removed.contains(position));
-        Self { lines: kept.map(|(_, line)| line.clone()).collect() }
+        let remaining = self.lines.iter().enumerate().filter(|(position, _)| !removed.contains(position));
+        Self { lines: remaining.map(|(_, line)| line.clone()).collect() }
     }
 
-    pub(super) fn words(&self, line: usize) -> Vec<&str> {
+    pub(super) fn tokens(&self, line: usize) -> Vec<&str> {
         self.lines[line].split(' ').collect()
     }
 
@@ -74,18 +76,18 @@ impl Candidate {
         self.lines.len()
     }
 
-    /// A copy in which `line` lacks the words at the positions `removed`. If only the directive's name remains, the
+    /// A copy in which `line` lacks the tokens at the positions `removed`. If only the directive's name remains, the
     /// whole line is removed.
     pub(super) fn without_tokens(&self, line: usize, removed: Range<usize>) -> Self {
-        let mut words = self.words(line);
-        words.drain(removed);
-        if words.len() <= 1 { self.without_lines(&[line]) } else { self.with_line(line, words.join(" ")) }
+        let mut tokens = self.tokens(line);
+        tokens.drain(removed);
+        if tokens.len() <= 1 { self.without_lines(&[line]) } else { self.with_line(line, tokens.join(" ")) }
     }
 
-    pub(super) fn with_token(&self, line: usize, word: usize, new: &str) -> Self {
-        let mut words = self.words(line);
-        words[word] = new;
-        self.with_line(line, words.join(" "))
+    pub(super) fn with_token(&self, line: usize, position: usize, new: &str) -> Self {
+        let mut tokens = self.tokens(line);
+        tokens[position] = new;
+        self.with_line(line, tokens.join(" "))
     }
 
     fn with_line(&self, line: usize, text: String) -> Self {
@@ -104,8 +106,8 @@ impl Candidate {
             return Self { lines };
         };
         let key = format!("{key}=");
-        match self.words(line).iter().position(|word| word.starts_with(&key)) {
-            Some(word) => self.with_token(line, word, &setting),
+        match self.tokens(line).iter().position(|token| token.starts_with(&key)) {
+            Some(position) => self.with_token(line, position, &setting),
             None => self.with_line(line, format!("{} {setting}", self.lines[line])),
         }
     }
@@ -119,7 +121,7 @@ impl Candidate {
     }
 
     /// A copy without the member or client that has the number `removed`. `kind` is `n` for a member, `c` for a client.
-    /// Members or clients with higher numbers are renumbered. Any line or word that refers to the removed member or
+    /// Members or clients with higher numbers are renumbered. Any line or token that refers to the removed member or
     /// client is dropped.
     pub(super) fn without_endpoint(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
@@ -133,43 +135,43 @@ impl Candidate {
 fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> {
     let others =
         |list: &str| list.split(',').filter_map(|entry| renumbered(entry, kind, removed)).collect::<Vec<_>>().join(",");
-    let mut words: Vec<String> = Vec::new();
-    for word in line.split(' ') {
-        match renumbered(word, kind, removed) {
-            Some(word) => words.push(word),
-            // The word names the removed member or client. If the mention is in a list, only that entry is dropped.
-            None if word.starts_with("core=") => words.push(format!("core={}", others(&word["core=".len()..]))),
-            None if word.starts_with("roles=") && line.starts_with("cluster ") => {
-                let roles = others(&word["roles=".len()..]);
-                words.extend((!roles.is_empty()).then(|| format!("roles={roles}")));
+    let mut tokens: Vec<String> = Vec::new();
+    for token in line.split(' ') {
+        match renumbered(token, kind, removed) {
+            Some(token) => tokens.push(token),
+            // The token names the removed member or client. If the mention is in a list, only that entry is dropped.
+            None if token.starts_with("core=") => tokens.push(format!("core={}", others(&token["core=".len()..]))),
+            None if token.starts_with("roles=") && line.starts_with("cluster ") => {
+                let roles = others(&token["roles=".len()..]);
+                tokens.extend((!roles.is_empty()).then(|| format!("roles={roles}")));
             }
-            None if has_word(line, "partition") || line.starts_with("clocks ") => {}
+            None if has_token(line, "partition") || line.starts_with("clocks ") => {}
             // A list of links also loses only that entry. Any other mention, such as one in the condition of a `when`
             // line, drops the whole line.
-            None if word.contains('>') && is_link_list(line) => {}
+            None if token.contains('>') && is_link_list(line) => {}
             None => return None,
         }
     }
-    let text = words.join(" ");
-    let is_partition = has_word(line, "partition");
+    let text = tokens.join(" ");
+    let is_partition = has_token(line, "partition");
     let has_empty_group = is_partition && (text.contains("| |") || text.contains("partition |") || text.ends_with('|'));
     let has_no_links = is_link_list(line) && !text.contains('>');
-    (!has_empty_group && !has_no_links && (words.len() > 1 || text == line)).then_some(text)
+    (!has_empty_group && !has_no_links && (tokens.len() > 1 || text == line)).then_some(text)
 }
 
-fn has_word(line: &str, word: &str) -> bool {
-    line.split(' ').any(|it| it == word)
+fn has_token(line: &str, keyword: &str) -> bool {
+    line.split(' ').any(|token| token == keyword)
 }
 
 /// Whether a line has the fault `cut` or `clog`. Both take a list of links.
 fn is_link_list(line: &str) -> bool {
-    has_word(line, "cut") || has_word(line, "clog")
+    has_token(line, "cut") || has_token(line, "clog")
 }
 
-/// Renumbers the members or clients that a word names; `None` if the word names the removed member or client.
-fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
+/// Renumbers the members or clients that a token names; `None` if the token names the removed member or client.
+fn renumbered(token: &str, kind: char, removed: u8) -> Option<String> {
     let mut text = String::new();
-    let mut rest = word;
+    let mut rest = token;
     while let Some(at) = rest.find(kind) {
         let digits = rest[at + 1..].bytes().take_while(u8::is_ascii_digit).count();
         let before = &rest[..at];
@@ -189,9 +191,9 @@ fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     Some(text)
 }
 
-/// Simpler values for a word, simplest first: a range becomes a single value, and a time or a number is rounded down.
-pub(super) fn simpler_values(word: &str) -> Vec<String> {
-    let (key, value) = word.split_once('=').map_or(("", word), |(key, value)| (key, value));
+/// Simpler values for a token, simplest first: a range becomes a single value, and a time or a number is rounded down.
+pub(super) fn simpler_values(token: &str) -> Vec<String> {
+    let (key, value) = token.split_once('=').map_or(("", token), |(key, value)| (key, value));
     let prefix = if key.is_empty() { String::new() } else { format!("{key}=") };
     let mut found = Vec::new();
     if let Some((low, high)) = value.split_once("..") {
@@ -208,8 +210,8 @@ pub(super) fn simpler_values(word: &str) -> Vec<String> {
 
 /// Up to two roundings of a time or a number: down to one significant digit, and down to two significant digits.
 fn round(text: &str) -> Vec<String> {
-    if let Ok(span) = crate::scenario::parse::duration(text) {
-        return roundings(span.0).map(|nanos| Nanos(nanos).to_string()).collect();
+    if let Ok(duration) = crate::scenario::parse::duration(text) {
+        return roundings(duration.0).map(|nanos| Nanos(nanos).to_string()).collect();
     }
     match text.parse::<u64>() {
         Ok(number) if number > 9 => roundings(number).map(|number| number.to_string()).collect(),
@@ -230,16 +232,16 @@ fn roundings(number: u64) -> impl Iterator<Item = u64> {
 mod tests {
     use super::*;
 
-    fn draft(text: &str) -> Candidate {
+    fn candidate_of(text: &str) -> Candidate {
         Candidate { lines: text.lines().map(str::to_string).collect() }
     }
 
-    fn text(draft: &Candidate) -> String {
-        draft.lines.join("\n")
+    fn text(candidate: &Candidate) -> String {
+        candidate.lines.join("\n")
     }
 
     #[test]
-    fn spec_round_trips() {
+    fn candidate_round_trips() {
         for seed in 0..50 {
             let scenario = crate::generator::generate(&Default::default(), crate::generator::Profile::Service, seed);
             assert_eq!(Candidate::of(&scenario).read(), Some(scenario));
@@ -248,7 +250,7 @@ mod tests {
 
     #[test]
     fn removing_a_member_removes_its_lines_and_renumbers_the_others() {
-        let before = draft(
+        let before = candidate_of(
             "ios-scenario 1\nexpect ok\ncluster nodes=4\nclocks n1=5 n3=7\nat 1ms crash n1 power\nat 2ms cut n0>n2\n\
              at 3ms partition n0 n1 | n2 n3\nat 4ms partition n1 | n2\nat 5ms c0 put n1x n10\n\
              when n2 sends Accept to=n1 crash it power\nwhen n3 leads view=2.n3 heal\nliveness core=n0,n1,n3 within=2s",
@@ -257,7 +259,8 @@ mod tests {
                      at 3ms partition n0 | n1 n2\nat 5ms c0 put n1x n9\nwhen n2 leads view=2.n2 heal\n\
                      liveness core=n0,n2 within=2s";
         assert_eq!(text(&before.without_endpoint('n', 1)), after);
-        let before = draft("ios-scenario 1\nexpect ok\nat 1ms c1 put c2 v\nafter c1.2 c0 get k\nafter c2.3 crash c2");
+        let before =
+            candidate_of("ios-scenario 1\nexpect ok\nat 1ms c1 put c2 v\nafter c1.2 c0 get k\nafter c2.3 crash c2");
         assert_eq!(
             text(&before.without_endpoint('c', 0)),
             "ios-scenario 1\nexpect ok\nat 1ms c0 put c1 v\nafter c1.3 crash c1"
@@ -266,7 +269,7 @@ mod tests {
 
     #[test]
     fn removing_a_member_keeps_the_other_links_of_a_list() {
-        let before = draft(
+        let before = candidate_of(
             "ios-scenario 1\nexpect ok\norder slow-link n1>n2 4ms\nat 1ms cut n0>n1 n0>n2 for=2ms times=3 gap=1ms\n\
              at 1ms clog n1>c0\nwhen n2 sends Accept clog n1>n2 n2>n0",
         );
@@ -278,14 +281,14 @@ mod tests {
     #[test]
     fn removing_a_member_keeps_the_other_roles_and_settings() {
         let with_roles = |roles: &str| format!("ios-scenario 1\nexpect ok\ncluster{roles} window=1");
-        let before = draft(&with_roles(" roles=n1:reader,n3:preferred"));
+        let before = candidate_of(&with_roles(" roles=n1:reader,n3:preferred"));
         assert_eq!(text(&before.without_endpoint('n', 1)), with_roles(" roles=n2:preferred"));
         assert_eq!(text(&before.without_endpoint('n', 3).without_endpoint('n', 1)), with_roles(""));
     }
 
     #[test]
     fn settings_are_removed_changed_and_added() {
-        let before = draft("ios-scenario 1\nexpect ok\ncluster nodes=5 window=1\nrun 2s");
+        let before = candidate_of("ios-scenario 1\nexpect ok\ncluster nodes=5 window=1\nrun 2s");
         assert_eq!(text(&before.without_tokens(2, 1..2)), "ios-scenario 1\nexpect ok\ncluster window=1\nrun 2s");
         assert_eq!(text(&before.without_tokens(2, 1..3)), "ios-scenario 1\nexpect ok\nrun 2s");
         let after = before.with_setting("cluster", "nodes", "3").with_setting("workload", "ops", "9");

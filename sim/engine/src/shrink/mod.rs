@@ -2,9 +2,9 @@
 //!
 //! A reduction is kept only if the run then violates the same property ([`Violation::property`]). So a scenario that
 //! loses an entry never shrinks to one that merely times out. Other violations found on the way are saved separately.
-//! Each random decision is a hash of the seed and of the decision's subject, such as one message ([`crate::choice`]),
-//! so removing one part of a scenario leaves the other decisions unchanged. That makes delta debugging (Zeller and
-//! Hildebrandt 2002) effective; `passes.rs` describes the order of the passes.
+//! Each random decision is a hash of the seed and of a key that identifies the decision, such as the fields of one
+//! message ([`crate::choice`]), so removing one part of a scenario leaves the other decisions unchanged. That makes
+//! delta debugging (Zeller and Hildebrandt 2002) effective; `passes.rs` describes the order of the passes.
 //!
 //! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
 //! scenario shrinks to the same result on any machine.
@@ -34,7 +34,7 @@ const RUN_COST_EVENTS: u64 = 200;
 pub trait Runner {
     /// Runs a scenario. A panic becomes a violation.
     fn run(&mut self, scenario: &Scenario) -> Outcome;
-    /// The protocol events of a run in order. Each is a moment at which a plan line could be triggered.
+    /// The protocol events of a run in order. Each of them could trigger a plan line.
     fn trigger_points(&mut self, scenario: &Scenario) -> Vec<TriggerPoint>;
     /// All events of a run as text.
     fn trace(&mut self, scenario: &Scenario) -> Vec<String>;
@@ -65,6 +65,7 @@ impl Runner for World {
 pub struct Shrunk {
     /// The smallest scenario found. Its `expect` field names the violated oracle.
     pub scenario: Scenario,
+    /// The violation that the shrunk scenario causes.
     pub violation: Violation,
     /// The size of the scenario before and after shrinking.
     pub sizes: (Size, Size),
@@ -78,18 +79,19 @@ pub struct Shrunk {
     pub other_violations: BTreeMap<Oracle, Scenario>,
 }
 
-/// Shrinks a scenario that violates a property; `None` if it violates nothing.
+/// Shrinks a scenario that violates a property; `None` if it violates nothing. `budget` limits the number of simulated
+/// events in all runs together.
 pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Option<Shrunk> {
     let outcome = runner.run(scenario);
     let violation = outcome.violation.clone()?;
-    // The result is to become a regression test, in which every line must act.
+    // The result should become a regression test, in which every line must have an effect.
     let scenario = Scenario { expect: Expect::Violation(violation.oracle), is_generated: false, ..scenario.clone() };
-    let draft = Candidate::of(&scenario);
-    let original_size = draft.size();
+    let candidate = Candidate::of(&scenario);
+    let original_size = candidate.size();
     let mut shrinker = Shrinker {
         runner,
         target_violation: (violation.oracle, violation.property()),
-        best: FailingCandidate { draft, scenario, outcome, violation },
+        best: FailingCandidate { candidate, scenario, outcome, violation },
         remaining_budget: budget,
         runs: 1,
         is_budget_exhausted: false,
@@ -104,7 +106,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         shrinker.all_passes();
     }
     let Shrinker { best, runs, is_budget_exhausted, other_violations, .. } = shrinker;
-    let sizes = (original_size, best.draft.size());
+    let sizes = (original_size, best.candidate.size());
     Some(Shrunk {
         events: best.outcome.events,
         scenario: best.scenario,
@@ -116,17 +118,18 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     })
 }
 
-/// Whether the violation is a false assertion such as `expect fail`. The lines and settings before it are the author's
-/// reasons to expect that. Without them the assertion is still false, but says nothing.
+/// Whether the violation is a failed assertion that expects a disruption, such as `expect fail`. The lines and settings
+/// before the assertion are what should cause that disruption. Without them the assertion would still fail, but for a
+/// trivial reason, so they must not be removed.
 fn lacks_disruption(scenario: &Scenario, violation: &Violation) -> bool {
-    let mut claims = scenario.plan.iter().map(|line| &line.action).filter(|action| action.expects_disruption());
-    claims.any(|action| violation.text.starts_with(&format!("\"{action}\" is false")))
+    let mut assertions = scenario.plan.iter().map(|line| &line.action).filter(|action| action.expects_disruption());
+    assertions.any(|action| violation.text.starts_with(&format!("\"{action}\" is false")))
 }
 
-/// A draft (the text of a candidate scenario) that fails in the same way as the original, with the outcome of its run.
+/// A candidate that fails in the same way as the original scenario, with the outcome of its run.
 #[derive(Clone)]
 struct FailingCandidate {
-    draft: Candidate,
+    candidate: Candidate,
     scenario: Scenario,
     outcome: Outcome,
     violation: Violation,
@@ -136,7 +139,7 @@ struct Shrinker<'r> {
     runner: &'r mut dyn Runner,
     /// The oracle and property that must be violated.
     target_violation: (Oracle, String),
-    /// The smallest failing draft so far.
+    /// The smallest failing candidate so far.
     best: FailingCandidate,
     /// The remaining budget in events.
     remaining_budget: u64,
@@ -146,9 +149,9 @@ struct Shrinker<'r> {
 }
 
 impl Shrinker<'_> {
-    /// Runs a draft, and makes it `best` if it fails in the same way as the original. Returns true in that case.
-    fn attempt(&mut self, draft: &Candidate) -> bool {
-        let found = self.reproduce(draft);
+    /// Runs a candidate, and makes it `best` if it fails in the same way as the original. Returns true in that case.
+    fn attempt(&mut self, candidate: &Candidate) -> bool {
+        let found = self.reproduce(candidate);
         let still_fails = found.is_some();
         if let Some(found) = found {
             self.best = found;
@@ -156,12 +159,12 @@ impl Shrinker<'_> {
         still_fails
     }
 
-    /// Runs a draft, and returns it if it fails in the same way as the original.
-    fn reproduce(&mut self, draft: &Candidate) -> Option<FailingCandidate> {
-        if *draft == self.best.draft {
+    /// Runs a candidate, and returns it if it fails in the same way as the original.
+    fn reproduce(&mut self, candidate: &Candidate) -> Option<FailingCandidate> {
+        if *candidate == self.best.candidate {
             return None;
         }
-        let scenario = draft.read()?;
+        let scenario = candidate.read()?;
         if self.remaining_budget == 0 {
             self.is_budget_exhausted = true;
             return None;
@@ -172,7 +175,7 @@ impl Shrinker<'_> {
         let violation = outcome.violation.clone()?;
         if (violation.oracle, violation.property()) == self.target_violation {
             // Formatting the parsed scenario removes settings that now have their default value.
-            return Some(FailingCandidate { draft: Candidate::of(&scenario), scenario, outcome, violation });
+            return Some(FailingCandidate { candidate: Candidate::of(&scenario), scenario, outcome, violation });
         }
         if violation.oracle != self.target_violation.0 {
             let expect = Expect::Violation(violation.oracle);
@@ -183,13 +186,14 @@ impl Shrinker<'_> {
 }
 
 impl Shrunk {
-    /// The comment for the scenario file: the violation, and where the original scenario came from.
+    /// A comment for the scenario file, to be passed to [`Scenario::with_explanation`]. It states the violation, and
+    /// that the original scenario came from `origin`, such as "seed 77".
     pub fn explanation(&self, origin: &str) -> String {
-        let node_event = match lacks_disruption(&self.scenario, &self.violation) {
+        let remark = match lacks_disruption(&self.scenario, &self.violation) {
             true => " All lines that acted are kept: this assertion says nothing without its faults.",
             false => "",
         };
-        format!("{}\nShrunk from {} lines of {origin}.{node_event}", self.violation, self.sizes.0.lines)
+        format!("{}\nShrunk from {} lines of {origin}.{remark}", self.violation, self.sizes.0.lines)
     }
 }
 

@@ -31,21 +31,22 @@ impl Shrinker<'_> {
     pub(super) fn all_passes(&mut self) {
         self.end_at_the_failure();
         self.drop_unused_lines();
-        // A person wants to recognise the result: it keeps their story and their times.
+        // The author of a handwritten scenario should recognise the result, so it is not replaced by another seed, and
+        // its times are not replaced by events.
         let is_handwritten = self.best.scenario.is_handwritten();
         if !is_handwritten && !self.best.scenario.is_lifecycle {
             self.try_tiny_runs();
         }
         for _ in 0..ROUNDS_MAX {
-            let before = self.best.draft.size();
+            let before = self.best.candidate.size();
             self.drop_lines();
-            self.drop_optional_words();
+            self.drop_optional_tokens();
             self.resize_cluster();
             self.drop_clients();
             self.drop_operations();
             self.drop_settings();
             self.end_at_the_failure();
-            if self.best.draft.size() >= before {
+            if self.best.candidate.size() >= before {
                 break;
             }
         }
@@ -82,7 +83,7 @@ impl Shrinker<'_> {
             }
         }
         if self.target_violation.0 != Oracle::Liveness && self.best.scenario.liveness != Liveness::Off {
-            self.attempt(&self.best.draft.with_directive(Liveness::Off.to_string()));
+            self.attempt(&self.best.candidate.with_directive(Liveness::Off.to_string()));
         }
     }
 
@@ -104,14 +105,14 @@ impl Shrinker<'_> {
     fn try_tiny_runs(&mut self) {
         let mut found: Vec<FailingCandidate> = Vec::new();
         for number in 0..TINY_RUNS_MAX {
-            let draft = tiny_candidate(&self.runner.registry(), &self.best.scenario, number)
-                .filter(|draft| draft.size() < self.best.draft.size());
-            found.extend(draft.and_then(|draft| self.reproduce(&draft)));
+            let candidate = tiny_candidate(&self.runner.registry(), &self.best.scenario, number)
+                .filter(|candidate| candidate.size() < self.best.candidate.size());
+            found.extend(candidate.and_then(|candidate| self.reproduce(&candidate)));
             if found.len() >= TINY_FAILURES_MAX || self.remaining_budget == 0 {
                 break;
             }
         }
-        if let Some(smallest) = found.into_iter().min_by_key(|failing| failing.draft.size()) {
+        if let Some(smallest) = found.into_iter().min_by_key(|failing| failing.candidate.size()) {
             self.best = smallest;
             self.end_at_the_failure();
             self.drop_unused_lines();
@@ -120,17 +121,17 @@ impl Shrinker<'_> {
 
     /// Removes whole lines by delta debugging: first half of the lines at a time, then a quarter, down to single lines.
     fn drop_lines(&mut self) {
-        let mut chunk_size = self.best.draft.removable_lines().len().div_ceil(2);
+        let mut chunk_size = self.best.candidate.removable_lines().len().div_ceil(2);
         while chunk_size > 0 {
             let mut begin = 0;
             loop {
-                let lines = self.best.draft.removable_lines();
+                let lines = self.best.candidate.removable_lines();
                 let Some(removed) =
                     lines.get(begin..(begin + chunk_size).min(lines.len())).filter(|part| !part.is_empty())
                 else {
                     break;
                 };
-                if !self.attempt(&self.best.draft.without_lines(removed)) {
+                if !self.attempt(&self.best.candidate.without_lines(removed)) {
                     begin += chunk_size;
                 }
             }
@@ -139,20 +140,20 @@ impl Shrinker<'_> {
     }
 
     /// Removes optional parts of plan lines: single links in a list, repetitions, and the gaps between repetitions.
-    fn drop_optional_words(&mut self) {
+    fn drop_optional_tokens(&mut self) {
         let mut line = 0;
-        while line < self.best.draft.line_count() {
-            let mut word = self.best.draft.words(line).len();
-            while word > 1 {
-                word -= 1;
-                let words = self.best.draft.words(line);
-                let optional_words = match words.get(word) {
-                    Some(link) if link.contains('>') => word..word + 1,
-                    Some(times) if times.starts_with("times=") => word..words.len(),
-                    Some(gap) if gap.starts_with("gap=") => word..word + 1,
+        while line < self.best.candidate.line_count() {
+            let mut position = self.best.candidate.tokens(line).len();
+            while position > 1 {
+                position -= 1;
+                let tokens = self.best.candidate.tokens(line);
+                let optional_tokens = match tokens.get(position) {
+                    Some(link) if link.contains('>') => position..position + 1,
+                    Some(times) if times.starts_with("times=") => position..tokens.len(),
+                    Some(gap) if gap.starts_with("gap=") => position..position + 1,
                     _ => continue,
                 };
-                self.attempt(&self.best.draft.without_tokens(line, optional_words));
+                self.attempt(&self.best.candidate.without_tokens(line, optional_tokens));
             }
             line += 1;
         }
@@ -165,14 +166,15 @@ impl Shrinker<'_> {
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
             member -= 1;
             let remaining = (self.best.scenario.cluster.nodes - 1).to_string();
-            let draft = self.best.draft.without_endpoint('n', member).with_setting("cluster", "nodes", &remaining);
+            let candidate =
+                self.best.candidate.without_endpoint('n', member).with_setting("cluster", "nodes", &remaining);
             // Some quorum systems are tied to a cluster size, so retry with majority quorums.
-            if !self.attempt(&draft) {
-                self.attempt(&draft.with_setting("cluster", "quorum", "majority"));
+            if !self.attempt(&candidate) {
+                self.attempt(&candidate.with_setting("cluster", "quorum", "majority"));
             }
         }
         if self.best.scenario.cluster.nodes < 3 {
-            self.attempt(&self.best.draft.with_setting("cluster", "nodes", "3"));
+            self.attempt(&self.best.candidate.with_setting("cluster", "nodes", "3"));
         }
     }
 
@@ -183,19 +185,19 @@ impl Shrinker<'_> {
         while client > fewest {
             client -= 1;
             let remaining = self.best.scenario.cluster.clients - 1;
-            let draft = self.best.draft.without_endpoint('c', client).with_setting(
+            let candidate = self.best.candidate.without_endpoint('c', client).with_setting(
                 "cluster",
                 "clients",
                 &remaining.to_string(),
             );
-            self.attempt(&draft);
+            self.attempt(&candidate);
         }
     }
 
     fn drop_operations(&mut self) {
         for ops in OPERATION_COUNTS {
             if ops < self.best.scenario.workload.ops
-                && self.attempt(&self.best.draft.with_setting("workload", "ops", &ops.to_string()))
+                && self.attempt(&self.best.candidate.with_setting("workload", "ops", &ops.to_string()))
             {
                 break;
             }
@@ -205,37 +207,39 @@ impl Shrinker<'_> {
     /// Resets settings to their defaults: first a whole line, then halves of it, and finally single settings.
     fn drop_settings(&mut self) {
         let mut nth = 0;
-        while let Some(&line) = self.best.draft.setting_lines().get(nth) {
-            let line_count = self.best.draft.line_count();
-            let mut chunk_size = self.best.draft.words(line).len() - 1;
-            while chunk_size > 0 && self.best.draft.line_count() == line_count {
+        while let Some(&line) = self.best.candidate.setting_lines().get(nth) {
+            let line_count = self.best.candidate.line_count();
+            let mut chunk_size = self.best.candidate.tokens(line).len() - 1;
+            while chunk_size > 0 && self.best.candidate.line_count() == line_count {
                 let mut begin = 1;
-                while self.best.draft.line_count() == line_count && begin < self.best.draft.words(line).len() {
-                    let end = (begin + chunk_size).min(self.best.draft.words(line).len());
-                    if !self.attempt(&self.best.draft.without_tokens(line, begin..end)) {
+                while self.best.candidate.line_count() == line_count && begin < self.best.candidate.tokens(line).len() {
+                    let end = (begin + chunk_size).min(self.best.candidate.tokens(line).len());
+                    if !self.attempt(&self.best.candidate.without_tokens(line, begin..end)) {
                         begin = end;
                     }
                 }
                 chunk_size /= 2;
             }
-            nth += usize::from(self.best.draft.line_count() == line_count);
+            nth += usize::from(self.best.candidate.line_count() == line_count);
         }
     }
 
     fn round_values(&mut self) {
-        for line in 0..self.best.draft.line_count() {
-            if ["liveness", "run"].contains(&self.best.draft.words(line)[0]) {
+        for line in 0..self.best.candidate.line_count() {
+            if ["liveness", "run"].contains(&self.best.candidate.tokens(line)[0]) {
                 continue;
             }
-            for word in 0..self.best.draft.words(line).len() {
-                let line_count = self.best.draft.line_count();
-                let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
+            for position in 0..self.best.candidate.tokens(line).len() {
+                let line_count = self.best.candidate.line_count();
+                let Some(value) = self.best.candidate.tokens(line).get(position).map(|token| token.to_string()) else {
+                    break;
+                };
                 for new in simpler_values(&value) {
-                    if self.attempt(&self.best.draft.with_token(line, word, &new)) {
+                    if self.attempt(&self.best.candidate.with_token(line, position, &new)) {
                         break;
                     }
                 }
-                if self.best.draft.line_count() != line_count {
+                if self.best.candidate.line_count() != line_count {
                     return;
                 }
             }
@@ -299,19 +303,19 @@ pub(super) fn tiny_candidate(registry: &Registry, original: &Scenario, number: u
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let generated = without_unregistered(registry, generate(registry, Profile::Service, number));
     let fresh = Scenario { is_generated: false, ..generated };
-    let mut draft = Candidate::of(&fresh);
+    let mut candidate = Candidate::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
-        draft = draft.without_endpoint('n', member);
+        candidate = candidate.without_endpoint('n', member);
     }
     for client in (2..fresh.cluster.clients).rev() {
-        draft = draft.without_endpoint('c', client);
+        candidate = candidate.without_endpoint('c', client);
     }
     let nodes = fresh.cluster.nodes.min(3);
     let clients = fresh.cluster.clients.min(2);
-    let draft = draft.with_setting("cluster", "nodes", &nodes.to_string());
-    let draft = draft.with_setting("cluster", "clients", &clients.to_string());
+    let candidate = candidate.with_setting("cluster", "nodes", &nodes.to_string());
+    let candidate = candidate.with_setting("cluster", "clients", &clients.to_string());
     let quorum = if nodes < fresh.cluster.nodes { QuorumSpec::Majority } else { fresh.cluster.quorum };
-    let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
+    let mut scenario = candidate.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
         scenario.cluster.roles.retain(|id, _| id.0 < nodes);

@@ -125,7 +125,7 @@ fn liveness_time_limit_is_not_shrunk() {
 
 #[test]
 fn a_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
-    // No member can answer within a microsecond. The shrinker searches no other seeds for a handwritten script.
+    // No member can respond within a microsecond. The shrinker searches no other seeds for a handwritten script.
     let lines = "expect violation liveness\nworkload ops=4\ncrash n1 for=8ms\nwait 20ms\nliveness within=1us";
     check_real_run_shrinks(&read(lines), 20_000);
 }
@@ -174,10 +174,10 @@ fn the_time_of_a_line_is_replaced_by_a_trigger_on_the_preceding_event() {
 fn tiny_candidates_are_tiny_and_valid() {
     let original =
         Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(&Default::default(), Profile::Service, 3) };
-    let drafts: Vec<Candidate> =
+    let candidates: Vec<Candidate> =
         (0..100).filter_map(|number| passes::tiny_candidate(&Default::default(), &original, number)).collect();
-    assert!(drafts.len() > 70, "{} of 100", drafts.len());
-    for scenario in drafts.iter().map(|draft| draft.read().expect("tiny drafts are valid")) {
+    assert!(candidates.len() > 70, "{} of 100", candidates.len());
+    for scenario in candidates.iter().map(|candidate| candidate.read().expect("tiny drafts are valid")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;
         assert!(
             cluster.nodes <= 3 && cluster.clients <= 2 && workload.ops <= 10 && run.0 <= 1_000_000_000,
@@ -189,10 +189,11 @@ fn tiny_candidates_are_tiny_and_valid() {
 
 #[test]
 fn an_expected_disruption_keeps_its_faults() {
-    for claim in ["c0 put k a expect fail", "c0 put k a expect unknown", "expect leader none", "expect leader new"] {
-        let text = format!("cluster members=5\ncrash follower\ncrash follower\n{claim}\nc1 get k");
+    for assertion in ["c0 put k a expect fail", "c0 put k a expect unknown", "expect leader none", "expect leader new"]
+    {
+        let text = format!("cluster members=5\ncrash follower\ncrash follower\n{assertion}\nc1 get k");
         let scenario: Scenario = text.parse().unwrap();
         let shrunk = shrink(&scenario, SHRINK_BUDGET_EVENTS, &mut World::default()).unwrap().scenario;
-        assert_eq!((shrunk.cluster.nodes, &shrunk.plan[..]), (5, &scenario.plan[..3]), "{claim}");
+        assert_eq!((shrunk.cluster.nodes, &shrunk.plan[..]), (5, &scenario.plan[..3]), "{assertion}");
     }
 }

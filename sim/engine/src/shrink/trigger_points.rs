@@ -29,14 +29,13 @@ pub(super) fn event_triggered_lines(
         Some(Target::Node(node)) => Some(node),
         _ => None,
     };
-    let preceding_count = trigger_points.partition_point(|moment| moment.time <= *time);
-    let is_relevant =
-        |moment: &&TriggerPoint| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
+    let preceding_count = trigger_points.partition_point(|point| point.time <= *time);
+    let is_relevant = |point: &&TriggerPoint| node.is_none_or(|node| node == point.event.node) && is_distinctive(point);
     let candidates: Vec<&TriggerPoint> =
         trigger_points[..preceding_count].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
-    let line = |moment: &&TriggerPoint| {
+    let line = |point: &&TriggerPoint| {
         let trigger =
-            trigger(moment, &trigger_points[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
+            trigger(point, &trigger_points[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
     candidates.iter().map(line).collect()
@@ -44,9 +43,9 @@ pub(super) fn event_triggered_lines(
 
 /// Whether an event makes a good trigger. Outputs, writes, syncs, heartbeats and client messages do not, because they
 /// happen all the time.
-fn is_distinctive(moment: &TriggerPoint) -> bool {
+fn is_distinctive(point: &TriggerPoint) -> bool {
     use crate::scenario::MessageKind::{Heartbeat, HeartbeatAck, Request, Response};
-    match moment.event.kind {
+    match point.event.kind {
         EventKind::Outputs | EventKind::Writes | EventKind::Syncs => false,
         EventKind::Sends(kind) | EventKind::Receives(kind) => {
             !matches!(kind, Heartbeat | HeartbeatAck | Request | Response)
@@ -55,12 +54,12 @@ fn is_distinctive(moment: &TriggerPoint) -> bool {
     }
 }
 
-/// A trigger that fires at `moment`, which must be one of `trigger_points`. The trigger counts the events of the same kind. If
-/// that count would exceed [`NTH_MAX`], the trigger counts only those that also have the same index and peer.
-fn trigger(moment: &TriggerPoint, trigger_points: &[TriggerPoint], who: NodeSelector) -> Trigger {
-    let event = &moment.event;
+/// A trigger that fires at `point`, which must be one of `trigger_points`. The trigger counts the events of the same
+/// kind. If that count would exceed [`NTH_MAX`], the trigger counts only those that also have the same index and peer.
+fn trigger(point: &TriggerPoint, trigger_points: &[TriggerPoint], selector: NodeSelector) -> Trigger {
+    let event = &point.event;
     let unfiltered = Trigger {
-        who,
+        selector,
         event: event.kind,
         index: None,
         view: None,
@@ -73,9 +72,9 @@ fn trigger(moment: &TriggerPoint, trigger_points: &[TriggerPoint], who: NodeSele
     let count = |trigger: &Trigger| {
         let matching = |other: &&TriggerPoint| {
             let other_event = &other.event;
-            other.number <= moment.number
+            other.number <= point.number
                 && other_event.kind == event.kind
-                && (who == NodeSelector::Any || other_event.node == event.node)
+                && (selector == NodeSelector::Any || other_event.node == event.node)
                 && (trigger.index.is_none() || other_event.index == event.index)
                 && (trigger.peer.is_none() || other_event.peer == event.peer)
         };

@@ -13,8 +13,8 @@ use crate::{
     shrink::{self, Runner, Shrunk},
     sweep::{FailedRun, ScenarioSource, Shard, Sweep},
     system_under_test::{
-        Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Part, Random, Request,
-        ServiceUnderTest, TypedActor, TypedModel,
+        Actor, AnyService, Applied, Checked, Model, News, Notation, OldBinary, OldType, Random, Request,
+        ServiceUnderTest, TypedActor, TypedModel, UpgradeRole,
     },
     world::World,
 };
@@ -44,8 +44,10 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Simulates members that replicate `M`, and clients that send the requests made by `request`. `invariant` must
-    /// hold after every change. Replies are compared with those of a single `M` without faults.
+    /// Simulates members that replicate the state machine `M`, starting from `M::default()`.
+    ///
+    /// Clients call `request` to generate each request. `invariant` must return true after every change of the state.
+    /// All replies are compared with those of a single `M` that runs without faults.
     pub fn typed<M: StateMachine + Send + Sync + 'static>(
         request: impl Fn(&mut Random) -> Request<M::Command, M::Query> + Send + Sync + 'static,
         invariant: fn(&M) -> bool,
@@ -54,9 +56,11 @@ impl Simulation {
         Self::of_type(Some(invariant), move |random, _| request(random), |_| {})
     }
 
-    /// Like [`Simulation::typed`], for clients that depend on their replies. Each client gets a clone of `client`, so
-    /// what the closure has captured is its memory. At the end of a run, a clone of `check` sees all commands in log
-    /// order, and fails the run by a panic.
+    /// Like [`Simulation::typed`], but for clients whose next request depends on the replies that they have received.
+    ///
+    /// Each simulated client gets its own clone of `client`, so it can keep state in the variables that the closure
+    /// captures. At the end of each run, a fresh clone of `check` is called for every executed command, in log order.
+    /// It reports a violation by panicking.
     pub fn interactive<M: StateMachine + Send + Sync + 'static>(
         client: impl FnMut(&mut Random, News<M>) -> Request<M::Command, M::Query> + Clone + Send + Sync + 'static,
         check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
@@ -70,17 +74,21 @@ impl Simulation {
         check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
     ) -> Self {
         let system_under_test = ServiceUnderTest {
-            service: Checked::service(invariant, Part::Alone),
-            service_as: Some(Box::new(move |part| Checked::service(invariant, part))),
+            service: Checked::service(invariant, UpgradeRole::Alone),
+            service_for_role: Some(Box::new(move |part| Checked::service(invariant, part))),
             old: None,
             notation: Notation::typed::<M>(),
-            actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), heard: Vec::new() })),
+            actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), completed: Vec::new() })),
             model: Some(Box::new(move || Box::new(TypedModel { service: Typed::default(), check: check.clone() }))),
         };
         Self { system_under_test: Arc::new(system_under_test) }
     }
 
-    /// Simulates members that start with `service`, and clients that send the requests made by `request`.
+    /// Simulates members that start with `service`, which implements the byte-level [`Service`] trait. For a
+    /// [`StateMachine`], use [`Simulation::typed`] instead.
+    ///
+    /// Clients call `request` to generate each request, which must have at least one byte. The contents of the replies
+    /// are checked only if you add a [model](Simulation::model).
     pub fn new<S>(service: S, request: impl Fn(&mut Random) -> Request + Send + Sync + 'static) -> Self
     where
         S: Service + Clone + Debug + Send + Sync + 'static,
@@ -95,7 +103,7 @@ impl Simulation {
         Self {
             system_under_test: Arc::new(ServiceUnderTest {
                 service,
-                service_as: None,
+                service_for_role: None,
                 old: None,
                 notation,
                 actor,
@@ -104,46 +112,56 @@ impl Simulation {
         }
     }
 
-    /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
-    /// reply. The model should be far simpler than your service. This checks linearizability: clients observe only what
-    /// a single process without faults could return.
+    /// Compares every reply with a sequential model. `start` is the model's initial state, and `execute` executes one
+    /// request on that state and returns the reply. A read is executed on a clone of the state.
+    ///
+    /// The model should be far simpler than your service. This checks linearizability: clients observe only what a
+    /// single process without faults could return.
+    ///
+    /// # Panics
+    /// Panics if a clone of this simulation exists.
     #[must_use]
-    pub fn model<M>(self, start: M, answer: impl Fn(&mut M, &[u8]) -> Vec<u8> + Send + Sync + 'static) -> Self
+    pub fn model<M>(self, start: M, execute: impl Fn(&mut M, &[u8]) -> Vec<u8> + Send + Sync + 'static) -> Self
     where
         M: Clone + Send + Sync + 'static,
     {
-        let answer = Arc::new(answer);
+        let execute = Arc::new(execute);
         let model = move || -> Box<dyn Model> {
             let state = start.clone();
-            let answer = Arc::clone(&answer);
-            Box::new(SequentialModel { state, answer })
+            let execute = Arc::clone(&execute);
+            Box::new(SequentialModel { state, answer: execute })
         };
         let system_under_test =
             Arc::into_inner(self.system_under_test).expect("a simulation gets its model before it is used");
         Self { system_under_test: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..system_under_test }) }
     }
 
-    /// Makes members begin with the type `Old`. Each seed upgrades all of them, takes them back, upgrades them again,
-    /// and raises the version. Until then, `Old` must be able to read every snapshot and command, and must do the same.
+    /// Tests an upgrade from the state machine `Old`, which the members then run at the start.
     ///
-    /// Panics unless this is a new simulation of a type.
+    /// Each seed upgrades all members, rolls them back, upgrades them again, and finally raises the cluster's version.
+    /// Until the version is raised, `Old` must be able to read every snapshot and command of the new type, and must
+    /// produce the same replies and states.
+    ///
+    /// # Panics
+    /// Panics if the simulation was created by [`Simulation::new`], or if a clone of it exists.
     #[must_use]
     pub fn upgrading_from<Old: StateMachine + Send + Sync + 'static>(self) -> Self {
         let system_under_test =
             Arc::into_inner(self.system_under_test).expect("a simulation gets its old type before it is used");
-        let service =
-            system_under_test.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
-        let old = Some(OldBinary { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
+        let service = system_under_test.service_for_role.as_ref().expect("only a type is upgraded")(UpgradeRole::New(
+            OldType::of::<Old>(),
+        ));
+        let old = Some(OldBinary { service: Checked::<Old>::service(None, UpgradeRole::Old), version: Old::VERSION });
         Self { system_under_test: Arc::new(ServiceUnderTest { service, old, ..system_under_test }) }
     }
 
-    /// The scenario that [`Simulation::check`] runs for a seed.
+    /// Returns the scenario that [`Simulation::check`] and [`Simulation::find`] run for `seed`.
     pub fn scenario(&self, seed: u64) -> Scenario {
         self.source().scenario(self.world().registry(), seed)
     }
 
-    /// Runs the scenarios of these seeds on all CPU cores. Of the runs that violate a property, returns the one with
-    /// the lowest seed.
+    /// Runs the scenarios of `seeds` on all CPU cores. Of the runs that violate a property, returns the one with the
+    /// lowest seed. Returns `None` if all runs pass.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { source: self.source(), seeds, shard: Shard::WHOLE, jobs: jobs() };
@@ -153,48 +171,56 @@ impl Simulation {
         sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &on_progress).failures.into_iter().next()
     }
 
-    /// For tests: panics if one of these seeds fails. The message has the violation and the shrunk scenario.
+    /// Runs the scenarios of `seeds` as a test: [`Simulation::find`], followed by [`Simulation::shrink`] if a seed
+    /// fails. Shrinking can take minutes.
+    ///
+    /// # Panics
+    /// Panics if one of the seeds fails. The message contains the violation and the shrunk scenario.
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let Some(FailedRun { seed, violation, scenario, .. }) = self.find(seeds) else { return };
-        // A test captures `eprintln!`, and shrinking may take minutes.
+        // Write to stderr directly, because a test captures `eprintln!` and the user should not wait for minutes
+        // without any output.
         let notice = format!("seed {seed} fails: {violation}\nshrinking it...\n");
         _ = std::io::Write::write_all(&mut std::io::stderr(), notice.as_bytes());
         let (violation, scenario) =
-            self.shrink(&scenario).map_or((violation, scenario), |it| (it.violation, it.scenario));
+            self.shrink(&scenario).map_or((violation, scenario), |shrunk| (shrunk.violation, shrunk.scenario));
         panic!("seed {seed} fails: {violation}\n\n{scenario}");
     }
 
-    /// Runs one scenario.
+    /// Runs one scenario. The run has passed if [`Outcome::violation`] is `None`. A panic of your service is reported
+    /// there too.
     pub fn run(&self, scenario: &Scenario) -> Outcome {
         Runner::run(&mut self.world(), scenario)
     }
 
-    /// Finds the smallest scenario that fails in the same way, if possible with a line for each request.
-    /// Returns `None` if `scenario` does not fail.
+    /// Searches for the smallest scenario that fails in the same way as `scenario`. If possible, the result has an
+    /// explicit line for each request instead of a random workload. Returns `None` if `scenario` does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
         if let Some(shrunk) = sequences::find_shortest(&self.system_under_test, scenario, &mut self.world()) {
             return Some(shrunk);
         }
         let shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())?;
-        requests::spell_out(self.world(), &shrunk).or(Some(shrunk))
+        requests::make_requests_explicit(self.world(), &shrunk).or(Some(shrunk))
     }
 
-    /// Describes a run in prose. If the run fails, also lists the scenario lines that the failure depends on.
+    /// Runs `scenario` and describes the run in prose. If the run fails, also lists the scenario lines that the failure
+    /// depends on.
     pub fn explain(&self, scenario: &Scenario) -> String {
-        // There is no way to ask for details later, so a passing run is told in full.
+        // The caller cannot request details afterwards, so a passing run is described in full.
         let period = self.run(scenario).violation.is_none().then_some(0..u64::MAX);
         explanation::narrate(&mut self.world(), "this scenario", scenario, period).text
     }
 
-    /// Draws a run as an HTML page: members and clients as lanes, with all messages, disk writes and faults.
+    /// Runs `scenario` and returns an HTML page with its sequence diagram. The diagram has one line for each member and
+    /// client, and shows all messages, disk writes and faults.
     pub fn diagram(&self, scenario: &Scenario) -> String {
         let text = scenario.to_string();
         diagram::html(&diagram::diagram(&mut self.world(), "scenario", &text, scenario, Window::default()).0)
     }
 
     fn source(&self) -> ScenarioSource {
-        let version = self.system_under_test.service.program().map_or(1, |program| program.version);
+        let version = self.system_under_test.service.program().map_or(1, |binary| binary.version);
         ScenarioSource::Service { old_version: self.system_under_test.old.as_ref().map(|old| old.version), version }
     }
 
@@ -203,6 +229,7 @@ impl Simulation {
     }
 }
 
+/// The number of threads for a sweep: one for each CPU core.
 fn jobs() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }

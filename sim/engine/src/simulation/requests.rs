@@ -1,5 +1,5 @@
-//! Replaces the random requests of a failing scenario by lines, so that its text shows the commands that matter. Such a
-//! scenario also keeps its meaning when the function that draws the requests changes.
+//! Replaces the random requests of a failing scenario by explicit lines, so that its text shows the commands that
+//! matter. Such a scenario also keeps its meaning when the function that generates the requests changes.
 
 use crate::{
     outcome::Outcome,
@@ -9,27 +9,28 @@ use crate::{
 };
 use iosdb_core::Nanos;
 
-/// Returns `None` if the failure needs the random requests.
-pub(super) fn spell_out(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
+/// Writes each request of the shrunk run as a line of the scenario, and shrinks the result again. Returns `None` if the
+/// same failure does not occur without the random workload.
+pub(super) fn make_requests_explicit(mut world: World, shrunk: &Shrunk) -> Option<Shrunk> {
     let (lines, _) = world.listen(&shrunk.scenario, String::new(), |lines, time, event| {
         if let TraceEvent::OperationBegan { client, request, .. } = event {
             *lines += &format!("at {time} c{client} {request}\n");
         }
     });
-    let mut rest = shrunk.scenario.clone();
-    rest.plan.retain(|line| line.action.client().is_none());
-    rest.workload.ops = 0;
-    rest.liveness = Liveness::Off;
-    rest.run = rest.run.max(Nanos(shrunk.violation.time.0) + Nanos::secs(1));
+    let mut without_requests = shrunk.scenario.clone();
+    without_requests.plan.retain(|line| line.action.client().is_none());
+    without_requests.workload.ops = 0;
+    without_requests.liveness = Liveness::Off;
+    without_requests.run = without_requests.run.max(Nanos(shrunk.violation.time.0) + Nanos::secs(1));
     let mut runner = WithoutWorkload(world);
-    let spelled = shrink(&format!("{rest}{lines}").parse().ok()?, SHRINK_BUDGET_EVENTS, &mut runner)?;
+    let explicit = shrink(&format!("{without_requests}{lines}").parse().ok()?, SHRINK_BUDGET_EVENTS, &mut runner)?;
     let old = &shrunk.violation;
-    let new = &spelled.violation;
+    let new = &explicit.violation;
     let is_same = (old.oracle, old.property()) == (new.oracle, new.property());
-    is_same.then(|| Shrunk { sizes: (shrunk.sizes.0, spelled.sizes.1), runs: shrunk.runs + spelled.runs, ..spelled })
+    is_same.then(|| Shrunk { sizes: (shrunk.sizes.0, explicit.sizes.1), runs: shrunk.runs + explicit.runs, ..explicit })
 }
 
-/// Lets every scenario with random requests pass, so that shrinking does not return to one.
+/// A runner that treats every scenario with random requests as passing, so that shrinking never chooses one.
 struct WithoutWorkload(World);
 
 impl Runner for WithoutWorkload {

@@ -1,8 +1,10 @@
-//! Shrinks a failed assertion of the service or of its check without a cluster. Most such bugs need no fault, only a
-//! few requests at the right times. A single state executes them thousands of times quicker than a cluster.
+//! Shrinks a failed assertion of the service, or of the user's `check` closure, without simulating a cluster. Most such
+//! bugs need no fault, only a few requests at the right times. A single state executes those requests thousands of
+//! times faster than a cluster.
 //!
-//! The search draws new sequences too, because a request often names what an earlier one has made, and so keeps that
-//! one from being removed. A result counts only if a simulated cluster fails in the same way.
+//! The search also generates new sequences. Removing requests is not enough, because a request often refers to
+//! something that an earlier request has created, which prevents the removal of that earlier request. A result counts
+//! only if a simulated cluster fails in the same way.
 
 use crate::{
     choice::Chooser,
@@ -20,21 +22,25 @@ use iosdb_core::{
 
 /// How many requests the whole search may execute.
 const BUDGET: usize = 10_000;
+/// The maximum number of requests in a generated sequence.
 const LENGTH_MAX: usize = 50;
-/// The first request finds a leader, and each is answered before the next.
+/// The time of the first request. It is late enough for the cluster to have elected a leader.
 const START: Nanos = Nanos::secs(1);
+/// The shortest pause between two requests. It is long enough for a reply to arrive before the next request.
 const PAUSE_MIN: Nanos = Nanos::millis(20);
+/// The pauses after a request, of which one is picked at random.
 const PAUSES: [Nanos; 6] = [PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, PAUSE_MIN, Nanos::millis(330), Nanos::millis(3300)];
 
 type Sequence = Vec<(Time, Request)>;
 
-/// Returns `None` if no sequence without faults fails like `original`.
+/// Searches for the shortest sequence of requests that fails like `original` without any fault. Returns `None` if it
+/// finds none.
 pub(super) fn find_shortest(
     system_under_test: &ServiceUnderTest,
     original: &Scenario,
     world: &mut dyn Runner,
 ) -> Option<Shrunk> {
-    let property = world.run(original).violation.filter(|it| it.oracle == Oracle::Health)?.property();
+    let property = world.run(original).violation.filter(|violation| violation.oracle == Oracle::Health)?.property();
     let mut search = Search { system_under_test, original, property, executed: 0 };
     let mut best: Option<(usize, Shrunk)> = None;
     for seed in 0.. {
@@ -42,7 +48,7 @@ pub(super) fn find_shortest(
         if search.executed >= BUDGET || shortest == 1 {
             break;
         }
-        let Some(sequence) = search.draw(seed, shortest.saturating_mul(2).min(LENGTH_MAX)) else { continue };
+        let Some(sequence) = search.generate(seed, shortest.saturating_mul(2).min(LENGTH_MAX)) else { continue };
         let sequence = search.reduce(sequence);
         if sequence.len() < shortest
             && let Some(shrunk) = search.scenario(&sequence).and_then(|scenario| shrink(&scenario, 0, world))
@@ -63,8 +69,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The requests of up to three clients, if they fail.
-    fn draw(&mut self, seed: u64, length: usize) -> Option<Sequence> {
+    /// Generates up to `length` requests of up to three clients. Returns them only if they cause the original failure.
+    fn generate(&mut self, seed: u64, length: usize) -> Option<Sequence> {
         let mut clients: Vec<_> = (0..=seed % 3).map(|_| (self.system_under_test.actor)()).collect();
         let mut sequence = Vec::new();
         let mut time = Time::ZERO + START;
@@ -75,7 +81,7 @@ impl Search<'_> {
                 let request = clients[client].request(random, time);
                 sequence.push((time, request.clone()));
                 let reply = state.execute(time, &request);
-                clients[client].hear(parts(&request).1, &reply);
+                clients[client].on_reply(parts(&request).1, &reply);
                 time = time + *random.pick(&PAUSES);
             }
         });
@@ -91,20 +97,23 @@ impl Search<'_> {
         }
         let mut earliest = Time::ZERO + START;
         for position in 0..sequence.len() {
-            let mut quicker = sequence.clone();
+            let mut faster = sequence.clone();
             let saved = sequence[position].0.since(earliest);
-            quicker[position..].iter_mut().for_each(|(time, _)| time.0 -= saved.0);
-            sequence = self.keep_failing(quicker).unwrap_or(sequence);
+            faster[position..].iter_mut().for_each(|(time, _)| time.0 -= saved.0);
+            sequence = self.keep_failing(faster).unwrap_or(sequence);
             earliest = sequence[position].0 + PAUSE_MIN;
         }
         sequence
     }
 
+    /// Returns `sequence` if it still causes the original failure.
     fn keep_failing(&mut self, sequence: Sequence) -> Option<Sequence> {
         let fails = self.fails(|state| sequence.iter().for_each(|(time, request)| drop(state.execute(*time, request))));
         fails.then_some(sequence)
     }
 
+    /// Runs `requests` on a fresh state, and returns whether that causes the original failure. The executed requests
+    /// count against the budget.
     fn fails(&mut self, mut requests: impl FnMut(&mut SingleState)) -> bool {
         let model = self.system_under_test.model.as_ref().map(|model| model());
         let mut state = SingleState { service: self.system_under_test.service.clone(), model, index: Index::ZERO };
@@ -125,13 +134,16 @@ impl Search<'_> {
         let mut text = format!("workload ops=0\nrun {}\nliveness off\n", Nanos(sequence.last()?.0.0) + START);
         for (time, request) in sequence {
             let (access, bytes) = parts(request);
-            text +=
-                &format!("at {time} c0 {}\n", Call { access, words: (self.system_under_test.notation.request)(bytes) });
+            text += &format!(
+                "at {time} c0 {}\n",
+                Call { access, arguments: (self.system_under_test.notation.request)(bytes) }
+            );
         }
         text.parse().ok()
     }
 }
 
+/// One instance of the service and its model, without replication.
 struct SingleState {
     service: AnyService,
     model: Option<Box<dyn Model>>,
@@ -141,17 +153,17 @@ struct SingleState {
 impl SingleState {
     fn execute(&mut self, log_time: Time, request: &Request) -> Vec<u8> {
         self.index = self.index.next();
-        let at = ApplyContext { index: self.index, position: 0, log_time, caller: CallerRef::default() };
+        let context = ApplyContext { index: self.index, position: 0, log_time, caller: CallerRef::default() };
         let mut reply = Vec::new();
-        self.service.advance(&at);
+        self.service.advance(&context);
         match request {
-            Request::Write(bytes) => self.service.apply(&at, bytes, &mut reply),
+            Request::Write(bytes) => self.service.apply(&context, bytes, &mut reply),
             Request::Read(bytes) => self.service.query(bytes, &mut reply),
         }
         if let Some(model) = &mut self.model {
-            model.advance(&at);
+            model.advance(&context);
             if let Request::Write(bytes) = request {
-                model.write(&at, bytes);
+                model.write(&context, bytes);
             }
         }
         reply

@@ -38,8 +38,8 @@ impl Service for Adder {
         self.query(request, reply);
     }
 
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        brief.extend(reply);
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>) {
+        summary.extend(reply);
     }
 
     fn query(&self, _: &[u8], reply: &mut Vec<u8>) {
@@ -98,13 +98,13 @@ fn simulation(bug: Option<Bug>) -> Simulation {
 }
 
 #[test]
-fn a_correct_service_passes_and_answers_its_clients() {
+fn a_correct_service_passes_and_replies_to_its_clients() {
     simulate_correct_service(5);
 }
 
 #[test]
 #[ignore = "nightly"]
-fn a_correct_service_passes_and_answers_its_clients_in_many_seeds() {
+fn a_correct_service_passes_and_replies_to_its_clients_in_many_seeds() {
     simulate_correct_service(150);
 }
 
@@ -134,18 +134,19 @@ fn each_bug_is_found_and_shrunk() {
     }
 }
 
-/// Only a sample of the seeds runs twice, so the file itself must ask for the second run.
-/// A simulation whose client is not deterministic, and the file of a run in which a sweep has noticed that.
+/// Returns a simulation whose client is not deterministic, and the scenario file of a run in which a sweep has noticed
+/// that. A sweep runs only a sample of the seeds twice, so the file itself must request the second run.
 fn nondeterministic_run() -> (Simulation, Scenario) {
-    let drawn = std::sync::atomic::AtomicU8::new(0);
-    let request = move |_: &mut Random| Request::Write(vec![drawn.fetch_add(1, Ordering::Relaxed)]);
+    let request_count = std::sync::atomic::AtomicU8::new(0);
+    let request = move |_: &mut Random| Request::Write(vec![request_count.fetch_add(1, Ordering::Relaxed)]);
     let simulation = Simulation::new(Adder::default(), request);
     let scenario = "workload ops=3\nat 50ms pause n1 for=10ms\nrun 100ms\nliveness off".parse().unwrap();
     let source = ScenarioSource::Fixed(Box::new(scenario));
     let sweep = Sweep { source, seeds: 0..200, shard: Shard::WHOLE, jobs: 1 };
     let failed = AtomicBool::new(false);
-    let campaign = sweep
-        .run(&|| simulation.world(), &|| failed.load(Ordering::Relaxed), &|it| failed.store(it, Ordering::Relaxed));
+    let campaign = sweep.run(&|| simulation.world(), &|| failed.load(Ordering::Relaxed), &|has_failed| {
+        failed.store(has_failed, Ordering::Relaxed)
+    });
     let file: Scenario = campaign.failures[0].scenario.to_string().parse().unwrap();
     (simulation, file)
 }
@@ -153,9 +154,9 @@ fn nondeterministic_run() -> (Simulation, Scenario) {
 #[test]
 fn nondeterminism_is_replayed_and_explained_from_its_file_alone() {
     let (simulation, file) = nondeterministic_run();
-    assert_eq!(simulation.run(&file).violation.map(|it| it.oracle), Some(Oracle::Determinism));
-    let story = simulation.explain(&file);
-    assert!(story.contains("VIOLATION of determinism") && story.contains("in one trace"), "{story}");
+    assert_eq!(simulation.run(&file).violation.map(|violation| violation.oracle), Some(Oracle::Determinism));
+    let explanation = simulation.explain(&file);
+    assert!(explanation.contains("VIOLATION of determinism") && explanation.contains("in one trace"), "{explanation}");
 }
 
 #[test]

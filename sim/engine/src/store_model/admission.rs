@@ -1,4 +1,4 @@
-//! The writes that a member must refuse before it proposes them, because of an alarm or the quota.
+//! The writes that a member must reject before it proposes them, because of an alarm or the quota.
 //!
 //! A store above its quota still admits new leases, and small entries that have a lease. These use a *reserve*: extra
 //! space that keeps locks working. The store also admits writes that add only a few bytes, until its size reaches a
@@ -29,7 +29,7 @@ impl Entry {
 }
 
 impl State {
-    /// The bytes that the smallest voter has left for the history.
+    /// The bytes that the smallest voter has left for the history, but at least a sixteenth of its capacity.
     pub fn history_capacity(&self) -> u64 {
         let smallest = self.capacities.values().map(|capacity| capacity.service_bytes).min();
         smallest.map_or(u64::MAX, |bytes| bytes.saturating_sub(self.bytes()).max(bytes / 16))
@@ -41,7 +41,7 @@ impl State {
 }
 
 impl StoreModel {
-    /// The refusal that a write must get from a member in this state, if any.
+    /// The rejection that a write must get from a member in this state, if any.
     pub fn rejection(&self, state: &State, request: &[u8]) -> Option<Rejection> {
         let smallest = state.capacities.values().map(|capacity| capacity.quota_bytes).min();
         let operations = List::new(request);
@@ -89,6 +89,7 @@ impl Execution<'_> {
     }
 }
 
+/// Whether an active alarm of this kind forbids any of the operations.
 fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
     operations.into_iter().flatten().any(|operation| match operation {
         Operation::If { then, otherwise, .. } => is_forbidden(kind, then) || is_forbidden(kind, otherwise),

@@ -1,4 +1,5 @@
-//! The meaning of each operation. Replies have the encoding that `core/store/src/reply/mod.rs` documents.
+//! How the model executes each operation. The model encodes its replies by hand, independently of the store. The
+//! numeric tags below are those that `core/store/src/reply/mod.rs` documents.
 //!
 //! The model ignores the limits on alarms and on work, because a simulated store never comes near them.
 
@@ -71,7 +72,10 @@ impl<'a> Execution<'a> {
 
     /// Returns the reply, and whether the request takes effect.
     pub fn respond(&mut self, request: &[u8]) -> (Vec<u8>, bool) {
-        match self.run_all(List::new(request)).and_then(|it| self.state.check_quotas(self.before).map(|()| it)) {
+        match self
+            .run_all(List::new(request))
+            .and_then(|outcomes| self.state.check_quotas(self.before).map(|()| outcomes))
+        {
             Ok(outcomes) => ([&[0], &outcomes[..]].concat(), true),
             Err(error) => ([vec![1], encode_list(&[error])].concat(), false),
         }
@@ -95,7 +99,7 @@ impl<'a> Execution<'a> {
             Operation::Range(range) => return self.range(range),
             Operation::Put(put) => return self.put(put),
             Operation::Delete { keys, limit, previous } => return self.delete(keys, limit, previous),
-            Operation::Increment { key, by } => return self.increment(key, by),
+            Operation::Increment { key, by: delta } => return self.increment(key, delta),
             Operation::PutSequential { prefix, value, lease } => {
                 let suffix = format!("{:016x}{:04x}", self.before.revision.next().0, self.operation_count);
                 let key = [prefix, suffix.as_bytes()].concat();
@@ -123,7 +127,7 @@ impl<'a> Execution<'a> {
             }
             Operation::Revoke { lease } => {
                 self.lease(lease)?;
-                self.end_lease(lease);
+                self.remove_lease(lease);
             }
             Operation::Compact { revision } if revision > self.state.revision => {
                 return Err(ExecutionError::FutureRevision(self.state.revision));
@@ -161,21 +165,22 @@ impl<'a> Execution<'a> {
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         let visits_max = if self.is_large { usize::MAX } else { self.model.limits.request_keys };
-        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach("request_keys"))
+        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.limit_reached("request_keys"))
     }
 
     /// Fails if `bytes`, the total size of some deletion events, exceeds the limit. `AllowLarge` lifts that limit.
     fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
         let is_too_large = !self.is_large && bytes > self.model.limits.deletion_bytes;
-        if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }
+        if is_too_large { Err(self.model.limit_reached("deletion_bytes")) } else { Ok(()) }
     }
 
+    /// Counts bytes of the reply against the limit of the request.
     pub fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
-        // The first item of a read always fits.
+        // The first item of a read always fits, however large it is.
         let bytes =
             if self.is_read() && self.reply_bytes == 0 { bytes.min(self.model.limits.reply_bytes) } else { bytes };
         spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
-            .ok_or_else(|| self.model.reach("reply_bytes"))
+            .ok_or_else(|| self.model.limit_reached("reply_bytes"))
     }
 
     pub fn push_pair(&mut self, pair: Pair<'_>, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
@@ -202,13 +207,13 @@ impl<'a> Execution<'a> {
         Ok([vec![2], with_length(&pairs)].concat())
     }
 
-    fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
+    fn increment(&mut self, key: &[u8], delta: i64) -> Outcome {
         let (number, lease) = match self.state.entries.get(key) {
             Some(old) => (String::from_utf8_lossy(&old.value).parse::<i64>().ok(), PutLease::Keep),
             None => (Some(0), PutLease::To(LeaseId::NONE)),
         };
         let number = number.ok_or_else(|| ExecutionError::NotANumber(key.into()))?;
-        let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(key.into()))?;
+        let sum = number.checked_add(delta).ok_or_else(|| ExecutionError::Overflow(key.into()))?;
         self.write(key, sum.to_string().as_bytes(), lease)?;
         Ok(tagged_numbers(4, &[sum.cast_unsigned()]))
     }
@@ -238,8 +243,8 @@ impl<'a> Execution<'a> {
     }
 
     fn delete(&mut self, keys: Keys<'_>, limit: u32, previous: bool) -> Outcome {
-        let found = self.state.entries.within(keys).to_vec();
-        let (deleted, rest) = found.split_at(found.len().min(limit as usize));
+        let matching = self.state.entries.within(keys).to_vec();
+        let (deleted, rest) = matching.split_at(matching.len().min(limit as usize));
         for entry in deleted {
             self.check_no_rewrite(&entry.key)?;
             self.visit()?;
@@ -253,7 +258,7 @@ impl<'a> Execution<'a> {
                 self.push_pair(entry.pair(), &mut pairs)?;
             }
         }
-        Ok(found_outcome(3, deleted.len(), &pairs, rest.first().map(|entry| &entry.key[..])))
+        Ok(page_outcome(3, deleted.len(), &pairs, rest.first().map(|entry| &entry.key[..])))
     }
 
     fn remove(&mut self, key: &[u8]) {
@@ -344,7 +349,8 @@ impl<'a> Execution<'a> {
         [vec![10, u8::from(!rest.is_empty())], with_length(&encode_list(listed))].concat()
     }
 
-    pub fn end_lease(&mut self, id: LeaseId) {
+    /// Removes a lease, and deletes the keys that are attached to it.
+    pub fn remove_lease(&mut self, id: LeaseId) {
         self.state.leases.remove(&id);
         let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).cloned().collect();
         attached.iter().for_each(|entry| self.remove(&entry.key));
@@ -357,6 +363,7 @@ fn spend(spent: &mut usize, amount: usize, limit: usize) -> Option<()> {
     Some(())
 }
 
+/// Encodes `bytes` with a length prefix.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
     encode_list(&[bytes])
 }
@@ -366,7 +373,7 @@ fn tagged_numbers(tag: u8, numbers: &[u64]) -> Vec<u8> {
 }
 
 /// The outcome of a range or a deletion. `next` is the continuation key; it is present if more keys remain.
-pub(super) fn found_outcome(tag: u8, count: usize, pairs: &[u8], next: Option<&[u8]>) -> Vec<u8> {
+pub(super) fn page_outcome(tag: u8, count: usize, pairs: &[u8], next: Option<&[u8]>) -> Vec<u8> {
     let more = vec![u8::from(next.is_some())];
     [tagged_numbers(tag, &[count as u64]), with_length(pairs), more, with_length(next.unwrap_or_default())].concat()
 }

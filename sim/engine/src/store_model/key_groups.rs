@@ -1,11 +1,11 @@
-//! The keys that random requests and random etcd calls write. Each request keeps to one group, and no group's range
-//! covers the queue of a lock: whoever deletes a holder's key breaks the lock.
+//! The keys that random requests and random etcd calls write. Each request stays within one group. No group's range
+//! covers the queue of a lock, because deleting a lock holder's key would break the lock.
 
 use iosdb_store::Keys;
 
 #[derive(Clone, Copy)]
 pub struct KeyGroup {
-    /// At least five, in ascending order.
+    /// At least five keys, in ascending order.
     pub keys: &'static [&'static [u8]],
     /// Where the group's range ends. As in etcd, a zero byte stands for no bound.
     pub end: &'static [u8],
@@ -23,6 +23,7 @@ impl KeyGroup {
     pub const BANK: Self =
         Self { keys: &[b"account/0", b"account/1", b"account/2", b"account/3", b"account/4"], end: b"account0" };
 
+    /// The range from `first` to the end of the group.
     pub fn starting_at(self, first: &[u8]) -> Keys<'_> {
         if self.end == b"\0" { Keys::From(first) } else { Keys::Between(first, self.end) }
     }

@@ -8,16 +8,17 @@ use iosdb_store::{
 };
 
 impl Users {
-    /// A user's own limit counts, or else the highest among its roles.
+    /// The effective limits of a user or role. If a user has no limit of its own, the highest limit of its roles
+    /// applies.
     pub(super) fn limits_of(&self, subject: Subject, name: &str) -> UserLimits {
         let own = self.limits.get(&(subject, name.into())).copied().unwrap_or_default();
         let roles = self.users.get(name).filter(|_| subject == Subject::User).into_iter().flat_map(|user| &user.roles);
         let of_roles = roles.map(|role| self.limits_of(Subject::Role, role));
-        let limit = |of: fn(UserLimits) -> Option<_>| of(own).or(of_roles.clone().filter_map(of).max());
+        let limit = |field: fn(UserLimits) -> Option<_>| field(own).or(of_roles.clone().filter_map(field).max());
         UserLimits {
-            requests_per_second: limit(|it| it.requests_per_second),
-            watches: limit(|it| it.watches),
-            leases: limit(|it| it.leases),
+            requests_per_second: limit(|limits| limits.requests_per_second),
+            watches: limit(|limits| limits.watches),
+            leases: limit(|limits| limits.leases),
         }
     }
 
@@ -47,7 +48,7 @@ impl State {
         quotas.map(|(prefix, limit)| Quota { prefix: prefix.clone(), limit: *limit, used: self.bytes_below(prefix) })
     }
 
-    /// A request must not leave a prefix both larger than `before` and above its quota.
+    /// Checks that a request has not left a prefix both larger than it was in `before` and above its quota.
     pub(super) fn check_quotas(&self, before: &State) -> Result<(), ExecutionError> {
         let exceeded = self.quotas().find(|quota| quota.used > quota.limit.max(before.bytes_below(&quota.prefix)));
         exceeded.map_or(Ok(()), |quota| Err(ExecutionError::OverQuota(quota.prefix[..].into(), quota.limit)))

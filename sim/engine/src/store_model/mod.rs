@@ -1,4 +1,4 @@
-//! A naive model of the store: what each request must answer, and which changes it must make.
+//! A naive model of the store: which reply each request must get, and which changes it must make.
 //!
 //! The model keeps a full copy of all keys for every revision, and never forgets one. It has no index, no rollback and
 //! no snapshot: a request works on a copy, which is dropped if the request fails. The model shares only the request
@@ -65,6 +65,7 @@ struct Entries(Rc<Vec<Rc<Entry>>>);
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     ttl: Nanos,
+    /// The log time at which the lease expires.
     end: Time,
     /// The index of the batch with the grant or the latest refresh.
     renewed_at: Index,
@@ -79,13 +80,14 @@ pub struct State {
     /// The oldest revision that can be read and watched.
     pub oldest: Revision,
     pub log_time: Time,
-    /// A read counts remaining times from here, unless `log_time` is later.
+    /// A read computes the remaining TTL of a lease from this time, unless `log_time` is later.
     leader_time: Time,
-    /// The stamp (steady time and author) for the next change.
+    /// The timestamp (steady time and author) for the next change.
     timestamp: ModelTimestamp,
-    /// The store's own type. `core/node/tests/clocks/` checks it against the true time.
+    /// Converts between steady time and the time of day. The model shares this type with the store, because
+    /// `core/node/tests/clocks/` checks it against the true time.
     calendar: iosdb_store::Calendar,
-    /// The first steady time that the store learned, and the store's revision at that moment.
+    /// The first steady time that the store learned, and the store's revision at that time.
     first_time: (UnixTime, Revision),
     /// The steady time of the last backup that was reported.
     last_backup: UnixTime,
@@ -110,7 +112,7 @@ pub struct StoreModel {
     copies: BTreeMap<Revision, Entries>,
     /// All changes, including the compacted ones.
     changes: Vec<Change>,
-    /// The stamp of each revision that changed a key.
+    /// The timestamp of each revision that changed a key.
     timestamps: BTreeMap<Revision, ModelTimestamp>,
     /// The encoding of every author seen so far. Authors are never removed.
     authors: Vec<Vec<u8>>,
@@ -177,11 +179,12 @@ impl Entries {
 }
 
 impl State {
+    /// A copy of this state for a read at a member whose estimate of the leader's time is `leader_time`.
     pub fn at(&self, leader_time: Time) -> Self {
         Self { leader_time, ..self.clone() }
     }
 
-    /// The steady time.
+    /// The steady time: the time of day without the steps of the clock, so that it never goes back.
     pub fn time(&self) -> UnixTime {
         self.timestamp.time
     }
@@ -207,10 +210,10 @@ impl State {
         let next_expiry = lease_ends.chain(self.users.next_expiry(self.log_time)).min();
         let alarms: Vec<Alarm> = self.alarms.iter().copied().collect();
         let expected = (self.revision, self.oldest, self.bytes(), next_expiry, alarms);
-        let found = (store.revision(), store.oldest(), store.bytes(), store.next_expiry(), store.usage().alarms);
-        if found != expected {
+        let actual = (store.revision(), store.oldest(), store.bytes(), store.next_expiry(), store.usage().alarms);
+        if actual != expected {
             return Some(format!(
-                "its revision, oldest revision, size, next expiry and alarms are {found:?}, not {expected:?}"
+                "its revision, oldest revision, size, next expiry and alarms are {actual:?}, not {expected:?}"
             ));
         }
         let last_backup = store.usage().backup.map_or(UnixTime::UNKNOWN, |backup| backup.time);
@@ -252,7 +255,7 @@ impl StoreModel {
 
     /// Records that a limit is reached. Returns the error for that limit, which the caller ignores if it can give a
     /// partial result.
-    fn reach(&self, limit: &'static str) -> ExecutionError {
+    fn limit_reached(&self, limit: &'static str) -> ExecutionError {
         self.reached_limits.borrow_mut().insert(limit);
         ExecutionError::TooLarge
     }
@@ -277,7 +280,8 @@ impl StoreModel {
         self.state.capacities = Rc::new(capacities);
     }
 
-    /// Begins a batch that has a log time. Expired leases end, the earliest first, each at a revision of its own.
+    /// Begins a batch that has a log time. Expired leases are removed, the earliest first, each at a revision of its
+    /// own.
     pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
         self.state.log_time = log_time;
         self.history_bytes_max = history_bytes_max;
@@ -286,12 +290,12 @@ impl StoreModel {
         let mut work = 0;
         for (_, lease) in expired {
             if work >= self.limits.expired_keys {
-                self.reach("expired_keys");
+                self.limit_reached("expired_keys");
                 break;
             }
             self.set_author(Author::LeaseExpiry);
             let mut execution = Execution::new(self, &self.state);
-            execution.end_lease(lease);
+            execution.remove_lease(lease);
             work += 1 + execution.changes.len();
             self.commit(execution.finish());
         }
@@ -302,7 +306,7 @@ impl StoreModel {
         self.write_as(CallerRef::default(), index, position, request)
     }
 
-    /// Like [`StoreModel::write`], for a caller whose rights are checked already.
+    /// Like [`StoreModel::write`], for a caller whose permissions have already been checked.
     pub fn write_as(&mut self, caller: CallerRef<'_>, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         let mut execution = Execution::new(self, &self.state);
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
@@ -322,7 +326,7 @@ impl StoreModel {
     }
 
     /// Returns a second valid reply for a range read that continues an earlier page at a compacted revision, and `None`
-    /// for any other request. The member may have freed the history of that revision, and then answers as if the range
+    /// for any other request. The member may have freed the history of that revision, and then replies as if the range
     /// had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
         let mut operations = List::new(request).items().collect::<Vec<_>>();

@@ -1,6 +1,6 @@
 //! Random requests with every operation, condition and option of the store, all on the same few keys and leases.
 //!
-//! Revisions, versions and values are drawn near those of the model's current state, because bugs are most likely at
+//! Revisions, versions and values are sampled near those of the model's current state, because bugs are most likely at
 //! such boundaries. The requests may read any key, but change only those of a [`KeyGroup`].
 
 use super::{KeyGroup, State};
@@ -243,13 +243,13 @@ impl RandomRequests<'_> {
 
     /// A random key or interval. A few intervals are empty, or end before they begin.
     fn keys(&mut self) -> Keys<'static> {
-        let one = self.key();
-        let other = self.key();
+        let first = self.key();
+        let second = self.key();
         match self.random.below(8) {
-            0..3 => Keys::One(one),
-            3..5 => self.group.starting_at(one.min(other)),
-            5..7 => Keys::Between(one.min(other), one.max(other)),
-            _ => Keys::Between(one, other),
+            0..3 => Keys::One(first),
+            3..5 => self.group.starting_at(first.min(second)),
+            5..7 => Keys::Between(first.min(second), first.max(second)),
+            _ => Keys::Between(first, second),
         }
     }
 

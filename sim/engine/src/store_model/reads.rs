@@ -2,7 +2,7 @@
 
 use super::{
     Entries, Entry,
-    execution::{Execution, Outcome, found_outcome},
+    execution::{Execution, Outcome, page_outcome},
 };
 use iosdb_core::Revision;
 use iosdb_store::{Compare, ExecutionError, Keys, List, Metadata, Order, Pair, Part, Range, Relation, SortBy, Target};
@@ -30,6 +30,8 @@ impl Execution<'_> {
         Ok(true)
     }
 
+    /// The metadata against which a condition is evaluated if its key does not exist. Only `Target::Changed` sees the
+    /// revision of the key's deletion, as long as that has not been compacted.
     fn metadata_if_absent(&self, compare: &Compare<'_>) -> Metadata {
         let (Keys::One(key), Target::Changed(_)) = (compare.keys, compare.target) else { return Metadata::default() };
         let deletion = self.model.retained(self.before).iter().rfind(|change| change.after.key == key);
@@ -54,13 +56,13 @@ impl Execution<'_> {
         {
             let count = self.state.entries.within(keys).len();
             let limit = limit as usize;
-            return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
+            return Ok(page_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
         }
         if is_first_count
             && self.changes_since(at, continuation.unwrap_or(0)) <= 8 * self.state.entries.within(keys).len()
         {
             let count = self.entries_at(at, continuation.unwrap_or(0)).within(keys).len();
-            return Ok(found_outcome(1, count, &[], None));
+            return Ok(page_outcome(1, count, &[], None));
         }
         let mut visited = self.visited_keys(keys, at, continuation.unwrap_or(0));
         for (_, entry) in &mut visited {
@@ -84,39 +86,39 @@ impl Execution<'_> {
         let mut pairs = Vec::new();
         for (position, (key, entry)) in visited.iter().enumerate() {
             if entry.is_some() && count == limit {
-                return Ok(found_outcome(1, count, &pairs, Some(key)));
+                return Ok(page_outcome(1, count, &pairs, Some(key)));
             }
             if position == keys_max {
-                self.model.reach(limit_name);
+                self.model.limit_reached(limit_name);
             }
             let has_capacity = position < keys_max
                 && self.visit().is_ok()
                 && entry.as_ref().is_none_or(|entry| self.push_part(entry, part, &mut pairs).is_ok());
             match (has_capacity, self.is_read()) {
                 (true, _) => count += usize::from(entry.is_some()),
-                (false, true) => return Ok(found_outcome(1, count, &pairs, Some(key))),
+                (false, true) => return Ok(page_outcome(1, count, &pairs, Some(key))),
                 (false, false) => return Err(ExecutionError::TooLarge),
             }
         }
-        Ok(found_outcome(1, count, &pairs, None))
+        Ok(page_outcome(1, count, &pairs, None))
     }
 
     fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
         visited.iter().try_for_each(|_| self.visit())?;
-        let mut found: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
-        found.sort_by(|one, other| {
+        let mut entries: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
+        entries.sort_by(|left, right| {
             let ordering = match order.by {
-                SortBy::Key => one.key.cmp(&other.key),
-                SortBy::Version => one.metadata.version.cmp(&other.metadata.version),
-                SortBy::Created => one.metadata.created.cmp(&other.metadata.created),
-                SortBy::Modified => one.metadata.modified.cmp(&other.metadata.modified),
-                SortBy::Value => one.value.cmp(&other.value),
+                SortBy::Key => left.key.cmp(&right.key),
+                SortBy::Version => left.metadata.version.cmp(&right.metadata.version),
+                SortBy::Created => left.metadata.created.cmp(&right.metadata.created),
+                SortBy::Modified => left.metadata.modified.cmp(&right.metadata.modified),
+                SortBy::Value => left.value.cmp(&right.value),
             };
-            if order.descending { ordering.reverse() } else { ordering }.then(one.key.cmp(&other.key))
+            if order.descending { ordering.reverse() } else { ordering }.then(left.key.cmp(&right.key))
         });
         let mut pairs = Vec::new();
-        found.iter().take(limit).try_for_each(|entry| self.push_part(entry, part, &mut pairs))?;
-        Ok(found_outcome(1, found.len().min(limit), &pairs, (found.len() > limit).then_some(b"")))
+        entries.iter().take(limit).try_for_each(|entry| self.push_part(entry, part, &mut pairs))?;
+        Ok(page_outcome(1, entries.len().min(limit), &pairs, (entries.len() > limit).then_some(b"")))
     }
 
     fn push_part(&mut self, entry: &Entry, part: Part, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {

@@ -1,4 +1,4 @@
-//! What a backup or an archive must preserve of a state.
+//! Models restored clusters, and checks that a store from a backup or an archive has preserved the model's state.
 
 use super::{Entries, Entry, State, StoreModel};
 use iosdb_core::{
@@ -34,9 +34,10 @@ impl StoreModel {
         state.revision = Revision(first);
         state.oldest = Revision(first);
         state.next_lease_id = Some(first + new_ids.len() as u64);
-        // An undo of the first revision looks at the one before.
+        // Undoing the first revision compares it with the revision before, so that one needs a copy too.
         self.copies.insert(Revision(first - 1), state.entries.clone());
-        (self.history, self.history_bytes) = Default::default();
+        self.history.clear();
+        self.history_bytes = 0;
     }
 
     pub fn has_keys_of(&self, revision: Revision, store: &Store) -> bool {
@@ -70,15 +71,17 @@ impl StoreModel {
         let subjects = subjects.chain(state.users.roles.keys().map(|name| (Subject::Role, name)));
         let limits = subjects.map(|(subject, name)| AuthRequest::ShowLimits { subject, name });
         let lists = [AuthRequest::Users, AuthRequest::Roles, AuthRequest::Quotas];
-        let questions =
+        let requests =
             users.chain(roles).chain(limits).chain(lists).chain([AuthRequest::Status, AuthRequest::TokenTtl]);
-        questions.map(Operation::Auth).all(|it| query(store, it) == self.read(state, &encode_list(&[it])))
+        requests
+            .map(Operation::Auth)
+            .all(|operation| query(store, operation) == self.read(state, &encode_list(&[operation])))
     }
 }
 
 impl State {
     fn has_same_leases(&self, store: &Store) -> bool {
-        // An expired lease that waits for its removal shows no time to live.
+        // An expired lease that has not been removed yet reports no TTL, so only live leases are compared.
         let mut live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
         store.leases().eq(self.leases.keys().copied())
             && live.all(|(&lease, expected)| {
@@ -88,16 +91,18 @@ impl State {
             })
     }
 
-    /// Only the verdict on a lease without keys shows its owner.
+    /// Compares the owners of leases. The store does not report them, so this deletes all keys in a copy of the store,
+    /// and compares who may revoke each lease. For a lease without keys, that depends only on its owner.
     fn has_same_owners(&self, store: &Store) -> bool {
         if !self.users.status.is_enabled {
             return true;
         }
         let emptied = State { entries: Entries::default(), ..self.clone() };
         let mut store = store.clone();
-        let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let context =
+            ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
         for entry in self.entries.0.iter() {
-            store.apply(&at, &encode_list(&[Operation::delete(&entry.key)]), &mut Vec::new());
+            store.apply(&context, &encode_list(&[Operation::delete(&entry.key)]), &mut Vec::new());
         }
         let live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
         live.map(|(&lease, _)| encode_list(&[Operation::Revoke { lease }])).all(|request| {
@@ -105,7 +110,7 @@ impl State {
                 let caller = Caller::ANONYMOUS.with_user(name).expect("the name is valid");
                 let caller = caller.borrowed();
                 let action = Action::Request(&request);
-                store.authorize(caller, action).is_ok() == emptied.verdict(caller, action).is_ok()
+                store.authorize(caller, action).is_ok() == emptied.authorize(caller, action).is_ok()
             })
         })
     }

@@ -1,4 +1,4 @@
-//! How the reference model answers a size query.
+//! How the model evaluates a size query.
 
 use super::execution::Execution;
 use iosdb_core::Revision;
@@ -26,7 +26,9 @@ impl Execution<'_> {
             visits += 2 + item.key.len() / 32;
             let row = row_of(item.key, query);
             let is_full = !rows.is_empty() && rows.len() >= limits.range_keys.min(query.limit as usize);
-            if number > 0 && visits > limits.request_keys || is_full && row.is_some_and(|it| !rows.contains_key(&it)) {
+            if number > 0 && visits > limits.request_keys
+                || is_full && row.is_some_and(|row_id| !rows.contains_key(&row_id))
+            {
                 cursor = Some(&item.cursor[..]);
                 break;
             }
@@ -45,19 +47,24 @@ impl Execution<'_> {
     }
 
     fn keys_from(&self, SizeQuery { prefix, cursor, .. }: SizeQuery<'_>) -> Vec<Item<'_>> {
-        let entries = self.state.entries.0.iter().filter(|it| it.key.starts_with(prefix) && it.key[..] >= *cursor);
-        entries.map(|it| Item { key: &it.key, value_bytes: it.value.len(), cursor: it.key.clone() }).collect()
+        let entries =
+            self.state.entries.0.iter().filter(|entry| entry.key.starts_with(prefix) && entry.key[..] >= *cursor);
+        entries
+            .map(|entry| Item { key: &entry.key, value_bytes: entry.value.len(), cursor: entry.key.clone() })
+            .collect()
     }
 
     fn changes_from(&self, cursor: &[u8]) -> Vec<Item<'_>> {
-        let words: Vec<u64> = cursor.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
-        let (first, skipped) = match words[..] {
+        let numbers: Vec<u64> = cursor.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        let (first, skipped) = match numbers[..] {
             [revision, offset, ..] if revision >= self.state.oldest.0 => (Revision(revision), offset as usize),
             _ => (self.state.oldest, 0),
         };
         let mut items = Vec::new();
-        for changes in
-            self.model.changes_in(first, self.state.revision.next()).chunk_by(|a, b| a.revision == b.revision)
+        for changes in self
+            .model
+            .changes_in(first, self.state.revision.next())
+            .chunk_by(|left, right| left.revision == right.revision)
         {
             for (offset, change) in changes.iter().enumerate() {
                 let earlier_change = changes[..offset].iter().rfind(|earlier| earlier.after.key == change.after.key);
@@ -65,7 +72,7 @@ impl Execution<'_> {
                 let cursor = [change.revision.0, offset as u64].map(u64::to_le_bytes).concat();
                 items.push(Item {
                     key: &change.after.key,
-                    value_bytes: replaced.map_or(0, |it| it.value.len()),
+                    value_bytes: replaced.map_or(0, |entry| entry.value.len()),
                     cursor,
                 });
             }
@@ -79,7 +86,8 @@ impl Execution<'_> {
 fn row_of<'k>(key: &'k [u8], SizeQuery { prefix, measure, .. }: SizeQuery<'_>) -> Option<(&'k [u8], bool)> {
     key.strip_prefix(prefix)?;
     let prefixes = (prefix.len()..=key.len()).map(|length| &key[..length]);
-    let levels: Vec<_> = prefixes.filter(|it| *it == prefix || it.ends_with(b"/") && *it != b"/").collect();
+    let levels: Vec<_> =
+        prefixes.filter(|candidate| *candidate == prefix || candidate.ends_with(b"/") && *candidate != b"/").collect();
     match measure {
         Measure::Keys { depth } | Measure::History { depth } => {
             Some((levels[usize::from(depth).min(levels.len() - 1)], true))

@@ -23,8 +23,8 @@ impl Comparison {
         let lowered = WorkLimits { authors: 6, scanned_changes: 1, ..WorkLimits::DEFAULT };
         let work_limits = if seed % 2 == 1 { lowered } else { WorkLimits::DEFAULT };
         let mut store = Store::with_work_limits(Limits { quota_bytes, ..Limits::default() }, work_limits);
-        let draft = crate::scenario::Cluster::default().configuration().unwrap().spec().clone();
-        store.configure(&Configuration::new(ConfigurationSpec { history_bytes, ..draft }).unwrap());
+        let spec = crate::scenario::Cluster::default().configuration().unwrap().spec().clone();
+        store.configure(&Configuration::new(ConfigurationSpec { history_bytes, ..spec }).unwrap());
         Self {
             store,
             model: StoreModel::new(work_limits, quota_bytes),
@@ -73,7 +73,7 @@ impl Comparison {
         let caller = Caller::from_address(([10, 0, 0, random.below(8) as u8], 1).into());
         let caller =
             caller.with_user(random.pick::<&str>(&["", "ada"])).unwrap().with_program(random.pick(&["", "a", "b"]));
-        let at = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
+        let context = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
         // The first batches have no time of day, as with a driver that provides none.
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
         // For a while, the clock is set five seconds ahead.
@@ -81,16 +81,16 @@ impl Comparison {
         let has_stepped = index.0.is_multiple_of(50);
         self.store.set_time_of_day(time, has_stepped.then(|| log_time.since(self.model.state().log_time)));
         self.model.set_time_of_day(time, has_stepped.then_some(log_time));
-        self.store.advance(&at);
+        self.store.advance(&context);
         self.model.begin_batch(log_time, self.history_bytes);
         if rejection.is_none() {
             reply.clear();
-            self.model.set_author(Author::of(at.caller));
-            self.store.apply(&at, request, &mut reply);
+            self.model.set_author(Author::of(context.caller));
+            self.store.apply(&context, request, &mut reply);
             assert_eq!(Reply::decode(&reply), Reply::decode(&self.model.write(index, 0, request)), "{operations:?}");
         }
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
-        // One row at a time, so that the state changes during a pass.
+        // Scrub only one row per request, so that the state changes during a pass.
         assert!(self.store.scrub(&mut 1) != Scrubbed::Corrupt && !self.store.is_corrupt(), "{operations:?}");
         assert_eq!(self.model.timestamp_difference(self.model.state(), &self.store), None, "{operations:?}");
         let first_revision = first_revision.max(self.store.oldest());

@@ -1,4 +1,4 @@
-//! Models the *stamp* of each change (its time of day and its author), and the operations that read the history. To
+//! Models the *timestamp* of each change (its time of day and its author), and the operations that read the history. To
 //! find out which authors are still in use, the model searches its whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
@@ -22,9 +22,10 @@ fn shortened(author: Author<'_>) -> Author<'_> {
 }
 
 impl StoreModel {
-    /// Comes before [`StoreModel::begin_batch`]. `step_at` is the log time of a batch that reports a step.
+    /// Sets the time of day of the next batch. Must be called before [`StoreModel::begin_batch`]. `step_at` is the log
+    /// time of the batch if it reports a step (a jump) of the clock.
     pub fn set_time_of_day(&mut self, time: UnixTime, step_at: Option<Time>) {
-        self.state.calendar.set(time, step_at.map(|at| at.since(self.state.log_time)));
+        self.state.calendar.set(time, step_at.map(|log_time| log_time.since(self.state.log_time)));
         let time = self.state.calendar.now();
         if time.is_known() && !self.state.timestamp.time.is_known() {
             self.state.first_time = (time, self.state.revision);
@@ -57,8 +58,10 @@ impl StoreModel {
             self.retained(state).iter().flat_map(|change| change.before.iter().chain([&change.after]));
         let timestamps =
             state.entries.0.iter().chain(history_entries).map(|entry| self.timestamps[&entry.metadata.modified]);
-        let used_indexes: BTreeSet<usize> =
-            timestamps.chain(state.leases.values().map(|it| it.timestamp)).map(|it| it.author).collect();
+        let used_indexes: BTreeSet<usize> = timestamps
+            .chain(state.leases.values().map(|lease| lease.timestamp))
+            .map(|timestamp| timestamp.author)
+            .collect();
         let authors_in_use: Vec<Author<'_>> =
             used_indexes.into_iter().map(|index| self.author(index)).filter(is_client).collect();
         let short_author = shortened(author);
@@ -68,7 +71,7 @@ impl StoreModel {
         {
             return author;
         }
-        self.reach("authors");
+        self.limit_reached("authors");
         if authors_in_use.contains(&short_author) || authors_in_use.len() < self.limits.authors {
             short_author
         } else {
@@ -94,14 +97,17 @@ impl StoreModel {
         self.changes_in(state.oldest, state.revision.next())
     }
 
-    /// Describes the first key or lease whose stamp in `store` differs from that in `state`.
+    /// Describes the first key or lease whose timestamp in `store` differs from that in `state`.
     pub fn timestamp_difference(&self, state: &State, store: &Store) -> Option<String> {
-        let keys =
-            state.entries.0.iter().map(|it| (store.key_timestamp(&it.key), self.timestamps[&it.metadata.modified]));
+        let keys = state
+            .entries
+            .0
+            .iter()
+            .map(|entry| (store.key_timestamp(&entry.key), self.timestamps[&entry.metadata.modified]));
         let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_timestamp(*id)), lease.timestamp));
-        let (found, expected) =
-            keys.chain(leases).find(|(found, timestamp)| *found != Some(self.timestamp(state, *timestamp)))?;
-        Some(format!("a key or lease has {found:?}, not {:?}", self.timestamp(state, expected)))
+        let (actual, expected) =
+            keys.chain(leases).find(|(actual, timestamp)| *actual != Some(self.timestamp(state, *timestamp)))?;
+        Some(format!("a key or lease has {actual:?}, not {:?}", self.timestamp(state, expected)))
     }
 
     pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
@@ -110,7 +116,10 @@ impl StoreModel {
             let later = self.retained(state).iter().find(|change| time_of(change) > time);
             later.map_or(state.revision, |change| Revision(change.revision.0 - 1))
         };
-        let time = state.calendar.steady_time(time).map_err(|it| ExecutionError::DoubtfulTime(it.map(revision_at)))?;
+        let time = state
+            .calendar
+            .steady_time(time)
+            .map_err(|candidates| ExecutionError::DoubtfulTime(candidates.map(revision_at)))?;
         let oldest_time = match state.first_time {
             (_, revision) if revision < state.oldest => {
                 self.retained(state).first().map_or(state.timestamp.time, time_of)
@@ -121,8 +130,8 @@ impl StoreModel {
         if time < oldest_time || !state.timestamp.time.is_known() && state.revision > Revision(1) {
             return Err(ExecutionError::TimeTooOld(state.calendar.time_of_day(oldest_time)));
         }
-        // The model searches the compacted changes too. So if a compaction makes the store's answer wrong, the two
-        // answers differ.
+        // The model searches the compacted changes too. So if a compaction makes the store's result wrong, the two
+        // results differ.
         let later = self.changes_in(Revision(0), state.revision.next()).iter().find(|change| time_of(change) > time);
         Ok(later.map_or(state.revision, |change| Revision(change.revision.0 - 1)))
     }
@@ -131,8 +140,9 @@ impl StoreModel {
     /// the cursor. A backward page (`newest_first`) starts at the change before the cursor.
     pub(super) fn change_page(&self, state: &State, query: ChangeQuery<'_>) -> Outcome {
         let ChangeQuery { keys, first, last, newest_first, cursor, limit, .. } = query;
-        let all = (1_u64..).zip(self.changes_in(Revision(0), state.revision.next()));
-        let (compacted, mut candidates): (Vec<_>, Vec<_>) = all.partition(|(_, change)| change.revision < state.oldest);
+        let numbered = (1_u64..).zip(self.changes_in(Revision(0), state.revision.next()));
+        let (compacted, mut candidates): (Vec<_>, Vec<_>) =
+            numbered.partition(|(_, change)| change.revision < state.oldest);
         let is_cursor_compacted = cursor.filter(|_| !newest_first).map(|cursor| cursor <= compacted.len() as u64);
         if is_cursor_compacted.unwrap_or(first > Revision(0) && first < state.oldest) {
             return Err(ExecutionError::Compacted(state.oldest));
@@ -173,11 +183,12 @@ impl StoreModel {
         let is_compacted = change.revision < state.oldest;
         let previous = event.previous.filter(|_| query.previous && !is_compacted);
         let length = |pair: Pair<'_>| pair.value.len() as u32;
-        let value_len = length(event.pair);
         let previous_len = previous.map_or(0, length);
-        let cut = |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
-        event.pair = cut(event.pair);
-        event.previous = previous.map(cut);
+        let value_len = length(event.pair);
+        let truncate =
+            |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
+        event.pair = truncate(event.pair);
+        event.previous = previous.map(truncate);
         let timestamp = self.timestamp(state, self.timestamps[&change.revision]);
         encode_list(&[TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted }])
     }

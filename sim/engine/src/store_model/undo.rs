@@ -40,18 +40,20 @@ impl Execution<'_> {
         let mut next = known_keys.iter().copied().nth(model.limits.range_keys);
         for key in known_keys.into_iter().take(model.limits.range_keys) {
             let last_change_until =
-                |end: Revision| model.changes_in(first, end.next()).iter().rfind(|it| it.after.key == key);
+                |end: Revision| model.changes_in(first, end.next()).iter().rfind(|change| change.after.key == key);
             let Some(undone) = last_change_until(last).filter(|change| change.deleted || !deletions_only) else {
                 continue;
             };
             let earlier = Revision(if deletions_only { undone.revision } else { first }.0.saturating_sub(1));
-            let [wanted, current] = [model.copy_at(earlier).1, &state.entries].map(|it| it.get(key).map(content));
-            if self.spend_reply_bytes(key.len() + wanted.map_or(0, |it| it.value.len())).is_err() {
+            let [wanted, current] =
+                [model.copy_at(earlier).1, &state.entries].map(|entries| entries.get(key).map(content));
+            if self.spend_reply_bytes(key.len() + wanted.map_or(0, |content| content.value.len())).is_err() {
                 next = Some(key);
                 break;
             }
             let changed = last_change_until(state.revision).unwrap_or(undone).revision;
-            let leases = [wanted, current].map(|it| it.map(|it| it.lease).filter(|lease| *lease != LeaseId::NONE));
+            let leases = [wanted, current]
+                .map(|content| content.map(|content| content.lease).filter(|lease| *lease != LeaseId::NONE));
             let action = match leases {
                 _ if wanted == current => continue,
                 _ if leases.iter().flatten().any(|lease| lock_request_of(key, *lease).is_some()) => Action::Lock,
@@ -60,7 +62,7 @@ impl Execution<'_> {
                 [Some(_), _] | [_, Some(_)] if !with_leases => Action::Leased,
                 _ => wanted.map_or(Action::Delete, |_| Action::Restore),
             };
-            let replaced = current.map(|it| truncated(it.value, REPLACED_BYTES_MAX));
+            let replaced = current.map(|content| truncated(content.value, REPLACED_BYTES_MAX));
             Step { key, action, wanted, replaced, changed }.encode(&mut steps);
         }
         Ok([vec![24], encode_list(&[PlanPage { steps: List::new(&steps), next }])].concat())
@@ -76,18 +78,17 @@ impl Execution<'_> {
             let selected = state.entries.attached_to(lease).filter(|entry| is_selected(&entry.key[..]));
             let mut pairs: Vec<_> = selected.map(|entry| Some(entry.pair())).collect();
             pairs.resize(if locks.is_some() { pairs.len().max(1) } else { 1 }, None);
-            candidates.extend(pairs.into_iter().map(|pair| {
-                LeaseRow {
-                    lease,
-                    ttl: self.lease(lease).map_or(Nanos::ZERO, |it| it.ttl),
-                    left: self.lease(lease).map_or(Nanos::ZERO, |it| state.time_until(it.end)),
-                    key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
-                    granted: model.timestamp(state, details.timestamp),
-                    pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
-                    written: state
-                        .calendar
-                        .time_of_day(pair.map(|it| model.timestamps[&it.metadata.modified]).unwrap_or_default().time),
-                }
+            candidates.extend(pairs.into_iter().map(|pair| LeaseRow {
+                lease,
+                ttl: self.lease(lease).map_or(Nanos::ZERO, |live| live.ttl),
+                left: self.lease(lease).map_or(Nanos::ZERO, |live| state.time_until(live.end)),
+                key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
+                granted: model.timestamp(state, details.timestamp),
+                pair: pair.map(|pair| Pair { value: truncated(pair.value, SHOWN_VALUE_BYTES_MAX), ..pair }),
+                written:
+                    state.calendar.time_of_day(
+                        pair.map(|pair| model.timestamps[&pair.metadata.modified]).unwrap_or_default().time,
+                    ),
             }));
         }
         let mut rows = Vec::new();

@@ -54,7 +54,7 @@ impl Users {
         self.tokens.values().any(|token| token.end <= now)
     }
 
-    /// A token stays until its end, even if it is no longer valid.
+    /// The next time at which a token expires. A token is kept until then, even if it is no longer valid.
     pub(super) fn next_expiry(&self, now: Time) -> Option<Time> {
         self.tokens.values().map(|token| token.end).filter(|end| *end > now).min()
     }
@@ -80,7 +80,7 @@ impl Users {
             AuthRequest::PasswordOf { name } => {
                 return self
                     .user(name)
-                    .map(|it| AuthReply::Password { hash: it.password.clone(), version: it.version });
+                    .map(|user| AuthReply::Password { hash: user.password.clone(), version: user.version });
             }
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
@@ -148,12 +148,15 @@ impl Users {
             AuthRequest::GrantPermission { role, key, end, allow } => {
                 require(matches!(end, b"" | b"\0") || key < end, AuthError::InvalidRange)?;
                 let permissions = self.role(role)?;
-                permissions.retain(|it| it.key != key || it.end != end);
+                permissions.retain(|permission| permission.key != key || permission.end != end);
                 permissions.push(Permission { key: key.into(), end: end.into(), allow });
-                permissions.sort_by(|one, other| one.key.cmp(&other.key));
+                permissions.sort_by(|left, right| left.key.cmp(&right.key));
             }
             AuthRequest::RevokePermission { role, key, end } => {
-                let revoked = self.role(role)?.extract_if(.., |it| it.key == key && it.end == end).count();
+                let revoked = self
+                    .role(role)?
+                    .extract_if(.., |permission| permission.key == key && permission.end == end)
+                    .count();
                 require(revoked > 0, AuthError::PermissionNotGranted)?;
             }
             AuthRequest::SetLimits { name: ROOT, .. } => return Err(AuthError::RootHasNoLimits),
@@ -219,22 +222,22 @@ impl State {
     }
 
     /// Whether a caller may perform `action` in this state. Members are trusted.
-    pub fn verdict(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+    pub fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Some(user) = self.users.identify(caller)? else { return Ok(()) };
         let permissions = Permissions { state: self, name: caller.user().unwrap_or_default(), user };
         let is_allowed = user.roles.contains(ROOT)
             || match action {
-                Action::Request(request) => permissions.allow_all(List::new(request)),
+                Action::Request(request) => permissions.allows_all(List::new(request)),
                 Action::Watch(watch) => {
-                    Watch::from_bytes(watch).is_some_and(|it| permissions.cover(it.keys, Allow::Read))
+                    Watch::from_bytes(watch).is_some_and(|watch| permissions.covers(watch.keys, Allow::Read))
                 }
-                Action::Use(right) => permissions.include_permission(right),
+                Action::Use(permission) => permissions.has_cluster_permission(permission),
             };
         if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
     }
 }
 
-/// The rights of a user without the role `root`.
+/// The permissions of a user without the role `root`.
 struct Permissions<'s> {
     state: &'s State,
     name: &'s str,
@@ -242,42 +245,42 @@ struct Permissions<'s> {
 }
 
 impl Permissions<'_> {
-    fn allow_all(&self, operations: List<'_, Operation<'_>>) -> bool {
-        operations.items().all(|operation| self.allow(operation))
+    fn allows_all(&self, operations: List<'_, Operation<'_>>) -> bool {
+        operations.items().all(|operation| self.allows(operation))
     }
 
-    fn allow(&self, operation: Operation<'_>) -> bool {
+    fn allows(&self, operation: Operation<'_>) -> bool {
         let write_permission = |also_reads| if also_reads { Allow::ReadWrite } else { Allow::Write };
         match operation {
-            Operation::Range(range) => self.cover(range.keys, Allow::Read),
+            Operation::Range(range) => self.covers(range.keys, Allow::Read),
             Operation::Put(Put { lease: PutLease::To(lease), .. }) if !self.may_use_lease(lease) => false,
-            Operation::Put(Put { key, previous, .. }) => self.cover(Keys::One(key), write_permission(previous)),
+            Operation::Put(Put { key, previous, .. }) => self.covers(Keys::One(key), write_permission(previous)),
             Operation::Delete { keys, limit, previous } => {
-                self.cover(keys, write_permission(previous || limit < u32::MAX))
+                self.covers(keys, write_permission(previous || limit < u32::MAX))
             }
-            Operation::Increment { key, .. } => self.cover(Keys::One(key), Allow::ReadWrite),
+            Operation::Increment { key, .. } => self.covers(Keys::One(key), Allow::ReadWrite),
             Operation::PutSequential { prefix, lease, .. } => {
-                self.may_use_lease(lease) && self.cover(Keys::with_prefix(prefix, b"", &mut Vec::new()), Allow::Write)
+                self.may_use_lease(lease) && self.covers(Keys::with_prefix(prefix, b"", &mut Vec::new()), Allow::Write)
             }
             Operation::If { compares, then, otherwise } => {
-                let may_compare = compares.items().all(|compare| self.cover(compare.keys, Allow::Read));
-                may_compare && self.allow_all(then) && self.allow_all(otherwise)
+                let may_compare = compares.items().all(|compare| self.covers(compare.keys, Allow::Read));
+                may_compare && self.allows_all(then) && self.allows_all(otherwise)
             }
             Operation::Refresh { leases } => leases.items().all(|lease| self.owns(lease) || self.may_use_lease(lease)),
-            Operation::Sizes(query) => self.cover(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
-            Operation::PlanUndo(query) => self.cover(query.keys, Allow::Read),
-            Operation::DescribeLeases(query) => self.cover(query.locks.unwrap_or(Keys::ALL), Allow::Read),
+            Operation::Sizes(query) => self.covers(Keys::with_prefix(query.prefix, b"", &mut Vec::new()), Allow::Read),
+            Operation::PlanUndo(query) => self.covers(query.keys, Allow::Read),
+            Operation::DescribeLeases(query) => self.covers(query.locks.unwrap_or(Keys::ALL), Allow::Read),
             Operation::Revoke { lease } => self.owns(lease) || self.may_use_lease(lease),
-            Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
-            Operation::Changes(query) => self.cover(query.keys, Allow::Read),
+            Operation::ShowLease { lease, keys } => !keys || self.covers_keys_of(lease, Allow::Read),
+            Operation::Changes(query) => self.covers(query.keys, Allow::Read),
             Operation::RevisionAt { .. } => true,
-            Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
+            Operation::Leases { .. } => self.covers(Keys::ALL, Allow::Read),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
-            Operation::Backup(_) => self.include_permission(ClusterPermission::Backup),
-            Operation::Alarm { .. } => self.include_permission(ClusterPermission::Operate),
+            Operation::Backup(_) => self.has_cluster_permission(ClusterPermission::Backup),
+            Operation::Alarm { .. } => self.has_cluster_permission(ClusterPermission::Operate),
             Operation::Auth(AuthRequest::Status | AuthRequest::TokenTtl) => true,
-            Operation::Auth(AuthRequest::Quotas) => self.include_permission(ClusterPermission::Monitor),
-            Operation::Auth(AuthRequest::Check(right)) => self.include_permission(right),
+            Operation::Auth(AuthRequest::Quotas) => self.has_cluster_permission(ClusterPermission::Monitor),
+            Operation::Auth(AuthRequest::Check(permission)) => self.has_cluster_permission(permission),
             Operation::Auth(
                 AuthRequest::ShowUser { name } | AuthRequest::ShowLimits { subject: Subject::User, name },
             ) => name == self.name,
@@ -288,9 +291,9 @@ impl Permissions<'_> {
         }
     }
 
-    fn include_permission(&self, right: ClusterPermission) -> bool {
+    fn has_cluster_permission(&self, permission: ClusterPermission) -> bool {
         let has = |role| self.user.roles.contains(role);
-        match right {
+        match permission {
             ClusterPermission::User => true,
             ClusterPermission::Monitor => has("ios:monitor") || has("ios:backup") || has("ios:operator"),
             ClusterPermission::Backup => has("ios:backup"),
@@ -301,20 +304,24 @@ impl Permissions<'_> {
 
     /// Whether the user's permissions grant the `wanted` access to all of `keys`. An uncovered range can begin only at
     /// the start of `keys` or at the end of a permission's key range, so only those points are checked.
-    fn cover(&self, keys: Keys<'_>, wanted: Allow) -> bool {
+    fn covers(&self, keys: Keys<'_>, wanted: Allow) -> bool {
         if wanted == Allow::ReadWrite {
-            return self.cover(keys, Allow::Read) && self.cover(keys, Allow::Write);
+            return self.covers(keys, Allow::Read) && self.covers(keys, Allow::Write);
         }
         let roles = self.user.roles.iter().filter_map(|role| self.state.users.roles.get(role));
-        let permissions = roles.flatten().filter(|it| it.allow == wanted || it.allow == Allow::ReadWrite);
-        let end_of = |it: &Permission| if it.end.is_empty() { [&it.key[..], b"\0"].concat() } else { it.end.clone() };
+        let permissions =
+            roles.flatten().filter(|permission| permission.allow == wanted || permission.allow == Allow::ReadWrite);
+        let end_of = |permission: &Permission| {
+            if permission.end.is_empty() { [&permission.key[..], b"\0"].concat() } else { permission.end.clone() }
+        };
         let ends = permissions.clone().map(end_of).filter(|end| keys.contains(end));
-        ends.chain([keys.first().to_vec()]).all(|key| permissions.clone().any(|it| it.keys().contains(&key)))
+        ends.chain([keys.first().to_vec()])
+            .all(|key| permissions.clone().any(|permission| permission.keys().contains(&key)))
     }
 
-    fn cover_keys_of(&self, lease: LeaseId, wanted: Allow) -> bool {
+    fn covers_keys_of(&self, lease: LeaseId, wanted: Allow) -> bool {
         let mut entries = self.state.entries.attached_to(lease);
-        lease == LeaseId::NONE || entries.all(|entry| self.cover(Keys::One(&entry.key), wanted))
+        lease == LeaseId::NONE || entries.all(|entry| self.covers(Keys::One(&entry.key), wanted))
     }
 
     fn owns(&self, lease: LeaseId) -> bool {
@@ -324,6 +331,6 @@ impl Permissions<'_> {
     fn may_use_lease(&self, lease: LeaseId) -> bool {
         let owner = self.state.leases.get(&lease).and_then(|lease| lease.owner);
         let has_keys = || self.state.entries.attached_to(lease).next().is_some();
-        (owner.is_none() || self.owns(lease) || has_keys()) && self.cover_keys_of(lease, Allow::Write)
+        (owner.is_none() || self.owns(lease) || has_keys()) && self.covers_keys_of(lease, Allow::Write)
     }
 }

@@ -75,12 +75,12 @@ macro_rules! delegate {
 }
 
 impl Service for AnyService {
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        delegate!(self, service => service.apply(at, request, reply));
+    fn apply(&mut self, context: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        delegate!(self, service => service.apply(context, request, reply));
     }
 
-    fn write_reply_summary(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        delegate!(self, service => service.write_reply_summary(reply, brief));
+    fn write_reply_summary(&self, reply: &[u8], summary: &mut Vec<u8>) {
+        delegate!(self, service => service.write_reply_summary(reply, summary));
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
@@ -164,8 +164,8 @@ impl Watchable for AnyService {
         delegate!(self, service => service.scan_changes(from, visit))
     }
 
-    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
-        delegate!(self, service => service.events(watch, from, room, events))
+    fn events(&mut self, watch: &[u8], from: EventCursor, capacity: usize, events: &mut Vec<u8>) -> EventCursor {
+        delegate!(self, service => service.events(watch, from, capacity, events))
     }
 
     fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
@@ -268,8 +268,8 @@ impl Timed for AnyService {
         delegate!(self, service => service.set_time_of_day(time, stepped_after));
     }
 
-    fn advance(&mut self, at: &ApplyContext) {
-        delegate!(self, service => service.advance(at));
+    fn advance(&mut self, context: &ApplyContext) {
+        delegate!(self, service => service.advance(context));
     }
 
     fn next_expiry(&self) -> Option<Time> {

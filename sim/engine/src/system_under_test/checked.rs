@@ -1,7 +1,8 @@
-//! Checks a typed state at every request, which would cost a real member too much.
+//! Checks a typed state at every request. These checks would be too expensive for a real member.
 //!
-//! Each request also runs on a copy that has gone through a snapshot. So a field that is not saved, a `HashMap` or a
-//! clock shows at the first request that it affects, and the failure can name its likely cause.
+//! Each request also runs on a copy of the state that was restored from a snapshot. So a field that is not saved, a
+//! `HashMap` or a clock is detected at the first request that it affects, and the failure message can name the likely
+//! cause.
 
 use super::{AnyService, OldType};
 use iosdb_typed::{
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A simulated state is small, so a snapshot with more parts is endless.
+/// A simulated state is small, so a snapshot with more parts than this is assumed to be endless.
 const PARTS_MAX: usize = 100_000;
 /// A failure shows this many characters of the state.
 const SHOWN_CHARS_MAX: usize = 400;
@@ -19,33 +20,34 @@ const DIFFERENCE: &str = "a copy of the state from its snapshot behaves differen
     (use BTreeMap), a field that is not saved, a clock, or random numbers";
 const NEEDS_VERSION: &str = "Give the type a new `VERSION`, and keep the old rule while `context.version` is lower";
 
+/// A state machine that wraps `M`, and checks it at every request.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Checked<M> {
     pub state: M,
     #[serde(skip)]
     pub invariant: Option<fn(&M) -> bool>,
     #[serde(skip)]
-    pub part: Part,
+    pub part: UpgradeRole,
 }
 
-/// The part that a type plays in an upgrade.
+/// The role of a type in an upgrade: not involved in one (`Alone`), the old type, or the new type.
 #[derive(Clone, Copy, Default)]
-pub(crate) enum Part {
+pub(crate) enum UpgradeRole {
     #[default]
     Alone,
     Old,
     New(OldType),
 }
 
-/// All that shows of a state.
+/// Everything that can be observed of a state without sending it a request.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct ObservableState {
     snapshot: Vec<Vec<u8>>,
     checksum: u64,
     deadline: Option<Time>,
 }
 
-impl Facts {
+impl ObservableState {
     pub fn of<M: StateMachine>(state: &M) -> Self {
         Self { snapshot: snapshot(state), checksum: state.checksum(), deadline: state.deadline() }
     }
@@ -57,19 +59,20 @@ impl Facts {
 }
 
 impl<M: StateMachine + Send + Sync + 'static> Checked<M> {
-    pub fn service(invariant: Option<fn(&M) -> bool>, part: Part) -> AnyService {
+    pub fn service(invariant: Option<fn(&M) -> bool>, part: UpgradeRole) -> AnyService {
         AnyService::Other(Box::new(Typed::new(Self { state: M::default(), invariant, part })))
     }
 }
 
 impl<M: StateMachine> Checked<M> {
     fn restored(&self) -> M {
-        Facts::of(&self.state).load().expect("a snapshot can be loaded")
+        ObservableState::of(&self.state).load().expect("a snapshot can be loaded")
     }
 
-    /// While the old program may run: checks that it makes the next change in the same way.
+    /// Checks that the old type makes the next change in the same way, as long as the cluster's version still allows
+    /// the old binary to run. The change is `command`, or a call of `expire` if that is `None`.
     fn compare_with_old(&self, command: Option<&M::Command>, context: &Context) {
-        let Part::New(old) = self.part else { return };
+        let UpgradeRole::New(old) = self.part else { return };
         if context.version > old.version {
             return;
         }
@@ -86,13 +89,14 @@ impl<M: StateMachine> Checked<M> {
             }
         };
         assert_same_state(&(old.initial)(), &M::default());
-        let (old_reply, after) = (old.change)(&Facts::of(&self.state), command.map(|_| &bytes[..]), context);
+        let (old_reply, after) = (old.change)(&ObservableState::of(&self.state), command.map(|_| &bytes[..]), context);
         assert!(old_reply == reply, "the old program replies differently. {NEEDS_VERSION}");
         assert_same_state(&after, &new);
     }
 
+    /// Checks the invariant, and that `copy`, which was restored from a snapshot, is still equal to the state.
     fn check(&self, copy: &M) {
-        assert!(Facts::of(copy) == Facts::of(&self.state), "{DIFFERENCE}");
+        assert!(ObservableState::of(copy) == ObservableState::of(&self.state), "{DIFFERENCE}");
         assert!(self.invariant.is_none_or(|holds| holds(&self.state)), "the invariant is false for {self:?}");
     }
 }
@@ -125,7 +129,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         self.state.expire(context);
         self.check(&copy);
         assert!(
-            self.deadline().is_none_or(|it| it > context.time),
+            self.deadline().is_none_or(|deadline| deadline > context.time),
             "`expire` leaves a deadline that has passed: {self:?}"
         );
     }
@@ -134,7 +138,8 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         same_reply(self.restored().query(duplicate(&query)), self.state.query(query))
     }
 
-    /// The quotas of scenarios are drawn for the store. They would leave a type nothing but refusals.
+    /// Always 0, because the quotas of scenarios are generated for the store. With its real size, a type would have all
+    /// its commands rejected.
     fn size(&self) -> u64 {
         0
     }
@@ -157,9 +162,9 @@ impl<M: StateMachine> StateMachine for Checked<M> {
 
     fn checksum(&self) -> u64 {
         match self.part {
-            Part::Alone => snapshot(&self.state).iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash)),
-            // The same state has other bytes in the other program.
-            Part::Old | Part::New(_) => self.state.checksum(),
+            UpgradeRole::Alone => snapshot(&self.state).iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash)),
+            // The other binary may serialize the same state differently, so the snapshot cannot be hashed.
+            UpgradeRole::Old | UpgradeRole::New(_) => self.state.checksum(),
         }
     }
 }
@@ -175,10 +180,10 @@ fn show(state: &impl Serialize) -> String {
     format!("{json:.SHOWN_CHARS_MAX$}")
 }
 
-fn assert_same_state<M: StateMachine>(old: &Facts, new: &M) {
-    let loaded: M = old.load().unwrap_or_else(|why| panic!("the new program cannot read an old snapshot: {why}"));
+fn assert_same_state<M: StateMachine>(old: &ObservableState, new: &M) {
+    let loaded: M = old.load().unwrap_or_else(|error| panic!("the new program cannot read an old snapshot: {error}"));
     assert!(
-        Facts { snapshot: snapshot(&loaded), ..*old } == Facts::of(new),
+        ObservableState { snapshot: snapshot(&loaded), ..*old } == ObservableState::of(new),
         "the old program has another state, checksum or deadline. {NEEDS_VERSION}. Old: {}. New: {}",
         show(&loaded),
         show(new)
@@ -199,16 +204,18 @@ fn snapshot<M: StateMachine>(state: &M) -> Vec<Vec<u8>> {
     }
 }
 
+/// Copies a request by encoding and decoding it, because requests need not implement `Clone`.
 pub(crate) fn duplicate<T: Serialize + DeserializeOwned>(request: &T) -> T {
     let mut bytes = Vec::new();
     encode(request, &mut bytes).and_then(|()| decode(&bytes)).expect("a request can be encoded and decoded")
 }
 
-fn same_reply<R: Serialize + DeserializeOwned>(of_copy: R, reply: R) -> R {
+/// Asserts that both replies have the same encoding, and that it can be decoded. Returns `reply`.
+fn same_reply<R: Serialize + DeserializeOwned>(reply_of_copy: R, reply: R) -> R {
     let bytes = encode_reply(&reply);
-    assert!(bytes == encode_reply(&of_copy), "{DIFFERENCE}");
+    assert!(bytes == encode_reply(&reply_of_copy), "{DIFFERENCE}");
     match decode_reply::<R>(&bytes) {
         Ok(_) | Err(ReplyError::TooLarge) => reply,
-        Err(why) => panic!("{why}"),
+        Err(error) => panic!("{error}"),
     }
 }

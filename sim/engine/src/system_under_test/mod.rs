@@ -1,5 +1,5 @@
-//! Lets the simulator test a replicated service other than the key-value store. That service is the *subject* of the
-//! simulation.
+//! Lets the simulator test a replicated service other than the key-value store. That service is the *system under
+//! test*.
 
 mod actor;
 mod any_service;
@@ -11,23 +11,26 @@ mod upgrade;
 pub(crate) use actor::{Actor, TypedActor, TypedModel};
 pub use actor::{Applied, News};
 pub(crate) use any_service::AnyService;
-pub(crate) use checked::{Checked, Part, duplicate};
+pub(crate) use checked::{Checked, UpgradeRole, duplicate};
 pub(crate) use model_check::{ClientOperation, Model, Step};
 pub(crate) use notation::Notation;
-pub(crate) use upgrade::{OldBinary, OldType, RAISE};
+pub(crate) use upgrade::{OldBinary, OldType, RAISE_KEYWORD};
 
 use crate::choice::{Chooser, Stream};
 
-/// A client's request to your service: a typed command or query, or else at least one byte.
+/// A client's request to your service.
+///
+/// For a typed state machine, `C` is its command and `Q` is its query. For a service that takes bytes, both are
+/// `Vec<u8>`, and a request must have at least one byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request<C = Vec<u8>, Q = Vec<u8>> {
     /// Executed through the log, by [`Service::apply`](iosdb_core::service::Service::apply).
     Write(C),
-    /// Answered from the current state, by [`Service::query`](iosdb_core::service::Service::query).
+    /// Executed on the current state, by [`Service::query`](iosdb_core::service::Service::query).
     Read(Q),
 }
 
-/// Random numbers for one request. Another run of the same scenario draws the same numbers.
+/// The source of random numbers for one request. Another run of the same scenario gets the same numbers.
 #[derive(Clone, Debug)]
 pub struct Random {
     choose: Chooser,
@@ -42,7 +45,10 @@ impl Random {
         Self { choose, client, number, draws: 0 }
     }
 
-    /// A number from 0 to `limit` - 1. Panics if `limit` is 0.
+    /// Returns a random number from 0 to `limit` - 1, inclusive.
+    ///
+    /// # Panics
+    /// Panics if `limit` is 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "there is no number below 0");
         self.draws += 1;
@@ -55,7 +61,10 @@ impl Random {
         self.below(count) == 0
     }
 
-    /// Picks one of `items` at random. Panics if `items` is empty.
+    /// Picks one of `items` at random.
+    ///
+    /// # Panics
+    /// Panics if `items` is empty.
     pub fn pick<'i, T>(&mut self, items: &'i [T]) -> &'i T {
         &items[self.below(items.len() as u64) as usize]
     }
@@ -65,8 +74,8 @@ impl Random {
 pub(crate) struct ServiceUnderTest {
     /// The service in its initial state.
     pub service: AnyService,
-    /// Makes the service of a type for another part. `None` for a service without types.
-    pub service_as: Option<Box<dyn Fn(Part) -> AnyService + Send + Sync>>,
+    /// Creates the typed service for a given role in an upgrade. `None` for a service that takes bytes.
+    pub service_for_role: Option<Box<dyn Fn(UpgradeRole) -> AnyService + Send + Sync>>,
     pub old: Option<OldBinary>,
     pub notation: Notation,
     pub actor: Box<dyn Fn() -> Box<dyn Actor> + Send + Sync>,

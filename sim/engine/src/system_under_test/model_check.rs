@@ -32,7 +32,7 @@ pub(crate) struct ClientOperation<'a> {
     pub is_rejected: bool,
 }
 
-/// A write that took effect, or else a batch that has advanced log time.
+/// One step of the log: a write that took effect or, if `write` is `None`, a batch that advanced log time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     pub index: Index,
@@ -43,10 +43,11 @@ pub(crate) struct Step {
 
 /// A sequential model with its state.
 pub(crate) trait Model {
-    fn advance(&mut self, _at: &ApplyContext) {}
+    /// Advances the model's log time.
+    fn advance(&mut self, _context: &ApplyContext) {}
     /// Executes a write.
-    fn write(&mut self, at: &ApplyContext, request: &[u8]) -> Vec<u8>;
-    /// Answers a read.
+    fn write(&mut self, context: &ApplyContext, request: &[u8]) -> Vec<u8>;
+    /// Executes a read.
     fn read(&self, request: &[u8]) -> Vec<u8>;
 }
 
@@ -62,21 +63,21 @@ impl ServiceUnderTest {
         let mut write_count = 0;
         for &Step { index, write, log_time } in steps {
             reads.match_state(&|request| show(Access::Read, &model.read(request)), write_count, write.is_some())?;
-            let at = ApplyContext { index, position: 0, log_time, caller: CallerRef::default() };
+            let context = ApplyContext { index, position: 0, log_time, caller: CallerRef::default() };
             let Some(operation) = write.map(|position| &operations[position]) else {
-                model.advance(&at);
+                model.advance(&context);
                 continue;
             };
             write_count += 1;
-            let expected = model.write(&at, operation.request);
-            // If the session had no room to keep the full reply, a retried request gets a brief form of that reply.
-            let is_brief = |reply: &[u8]| {
-                let mut brief = Vec::new();
-                iosdb_core::service::Service::write_reply_summary(&self.service, &expected, &mut brief);
-                reply == show(Access::Write, &brief)
+            let expected = model.write(&context, operation.request);
+            // If the session had no capacity to keep the full reply, a retried request gets a summary of that reply.
+            let is_summary = |reply: &[u8]| {
+                let mut summary = Vec::new();
+                iosdb_core::service::Service::write_reply_summary(&self.service, &expected, &mut summary);
+                reply == show(Access::Write, &summary)
             };
             let expected = show(Access::Write, &expected);
-            if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_brief(reply)) {
+            if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_summary(reply)) {
                 return Err(format!("{operation} got {}, but the model says {}", text(reply), text(&expected)));
             }
         }
@@ -84,7 +85,8 @@ impl ServiceUnderTest {
     }
 }
 
-/// Checks that every answered write took effect, that no refused write did, and that the order agrees with real time.
+/// Checks that every acknowledged write took effect, that no rejected write did, and that the order agrees with real
+/// time.
 fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(), String> {
     let mut latest_begun: Option<&ClientOperation> = None;
     for operation in executed.iter().map(|position| &operations[*position]) {
@@ -106,7 +108,7 @@ fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(),
     }
 }
 
-/// The answered reads that have not been matched with a state of the model yet, in the order in which they began.
+/// The completed reads that have not been matched with a state of the model yet, in the order in which they began.
 struct UnmatchedReads<'a> {
     reads: Vec<Read<'a>>,
 }
@@ -143,10 +145,12 @@ impl<'a> UnmatchedReads<'a> {
 
     /// Removes every unmatched read that agrees with the state after `write_count` writes. So each read is matched with
     /// the earliest possible state. That leaves the most choice to later reads, which must not see an older state.
-    /// Unless the state `is_last`, time may change it before the next write.
+    ///
+    /// `is_last` says that this is the last state before the next write. If it is false, advancing log time may still
+    /// change the state, so a read without a match is not an error yet.
     fn match_state(
         &mut self,
-        answer: &dyn Fn(&[u8]) -> Vec<u8>,
+        execute_read: &dyn Fn(&[u8]) -> Vec<u8>,
         write_count: usize,
         is_last: bool,
     ) -> Result<(), String> {
@@ -156,7 +160,7 @@ impl<'a> UnmatchedReads<'a> {
         let mut error = None;
         self.reads.retain(|read| {
             let Read { operation, min_writes, max_writes } = *read;
-            let expected = || answer(operation.request);
+            let expected = || execute_read(operation.request);
             let is_match = (min_writes..=max_writes).contains(&write_count)
                 && operation.began < earliest_end
                 && operation.reply == Some(&expected());

@@ -1,16 +1,17 @@
-//! The old type in an upgrade to the type under test.
+//! The old state machine type, when a simulation tests an upgrade from that type.
 //!
-//! Members of both programs would notice a changed rule by their hashes, but late, and only if it shows in a reply
-//! while both run. So until the version is raised, the new program also gives each change to the old type, with a
-//! snapshot of its own state, and compares the results.
+//! In a cluster that runs both binaries, the members would notice a changed rule by comparing their hashes. But they
+//! would notice it late, and only if it affects a reply while both binaries run. So until the version is raised, the
+//! new binary also applies each change to the old type, which it loads from a snapshot of its own state, and compares
+//! the results.
 
-use super::{AnyService, checked::Facts};
+use super::{AnyService, checked::ObservableState};
 use iosdb_typed::{Context, StateMachine, decode, encode_reply};
 
-/// In a scenario, this word and a number stand in the place of a command.
-pub(crate) const RAISE: &str = "raise_version";
+/// In a scenario, this keyword and a version number replace the command of a request that raises the version.
+pub(crate) const RAISE_KEYWORD: &str = "raise_version";
 
-/// The program that members run before an upgrade.
+/// The binary that members run before an upgrade.
 pub(crate) struct OldBinary {
     pub service: AnyService,
     pub version: u32,
@@ -20,28 +21,34 @@ pub(crate) struct OldBinary {
 #[derive(Clone, Copy)]
 pub(crate) struct OldType {
     pub version: u32,
-    pub initial: fn() -> Facts,
+    pub initial: fn() -> ObservableState,
     pub change: Transition,
 }
 
-/// Applies a command to a snapshot, or else calls `expire`. Returns the reply and the state.
-type Transition = fn(&Facts, Option<&[u8]>, &Context) -> (Vec<u8>, Facts);
+/// Loads a snapshot and applies a command to it, or calls `expire` if there is no command. Returns the reply and the
+/// new state.
+type Transition = fn(&ObservableState, Option<&[u8]>, &Context) -> (Vec<u8>, ObservableState);
 
 impl OldType {
     pub fn of<Old: StateMachine>() -> Self {
-        Self { version: Old::VERSION, initial: || Facts::of(&Old::default()), change: change::<Old> }
+        Self { version: Old::VERSION, initial: || ObservableState::of(&Old::default()), change: change::<Old> }
     }
 }
 
-fn change<Old: StateMachine>(before: &Facts, command: Option<&[u8]>, context: &Context) -> (Vec<u8>, Facts) {
-    let mut state: Old = before.load().unwrap_or_else(|why| panic!("the old program cannot read a snapshot: {why}"));
+fn change<Old: StateMachine>(
+    before: &ObservableState,
+    command: Option<&[u8]>,
+    context: &Context,
+) -> (Vec<u8>, ObservableState) {
+    let mut state: Old =
+        before.load().unwrap_or_else(|error| panic!("the old program cannot read a snapshot: {error}"));
     let reply = match command.map(decode) {
         Some(Ok(command)) => encode_reply(&state.apply(command, context)),
-        Some(Err(why)) => panic!("the old program cannot read a command, so it needs a `required_version`: {why}"),
+        Some(Err(error)) => panic!("the old program cannot read a command, so it needs a `required_version`: {error}"),
         None => {
             state.expire(context);
             Vec::new()
         }
     };
-    (reply, Facts::of(&state))
+    (reply, ObservableState::of(&state))
 }

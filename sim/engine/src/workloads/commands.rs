@@ -1,7 +1,8 @@
 //! Runs the [commands](Command) of a plan.
 //!
-//! The history cannot express leases, conditions or increments. Such requests are checked like random ones: the oracle
-//! `model` checks each reply, `read` that it is recent, and `watch` each event. The history gets their changes.
+//! The history for the linearizability checker cannot express leases, conditions or increments. Such requests are
+//! checked like random ones: the oracle `model` checks each reply, `read` checks that the reply is recent, and `watch`
+//! checks each event. Only the changes that they cause are added to the history.
 
 use super::watches::schedule_planned_watch;
 use crate::{
@@ -27,7 +28,8 @@ use iosdb_core::{
 use iosdb_store::{OperationReply, Reply};
 use std::collections::BTreeMap;
 
-/// With the position of its line, the id of the later refreshes of a `lease keep`. They have no number.
+/// The operation id of a later refresh of a `lease keep` is this value plus the position of its line in the plan. These
+/// refreshes have no operation number of their own, so their ids are above the range of `u32`.
 const FIRST_REFRESH_ID: u64 = 1 << 32;
 /// The pause of `ios lease keep` after a refresh without a response.
 const REFRESH_RETRY: Nanos = Nanos::millis(100);
@@ -82,13 +84,14 @@ impl Workload for Commands {
         Some(Driver { world }.submit_command(line, *client, command))
     }
 
-    /// Only for a watch that has not begun. Afterwards the workload `watches` knows it, and comes first.
+    /// Covers only watches that have not started. Once a watch has started, the workload `watches` reports it, and that
+    /// workload is queried first.
     fn watched(&self, world: &World, line: usize) -> Option<Observed> {
         world.state::<State>().openings.get(&line).cloned()
     }
 }
 
-/// A client refreshes the lease of a `lease keep`, which is at this position in the plan.
+/// A step in which a client refreshes the lease of the `lease keep` at position `line` in the plan.
 #[derive(Debug)]
 struct Refresh {
     process: (u8, IncarnationNumber),
@@ -148,7 +151,7 @@ impl Driver<'_> {
         );
     }
 
-    /// The next refresh of a `lease keep`. After the safety phase, all leases must be able to expire.
+    /// Sends the next refresh of a `lease keep`. Refreshes stop after the safety phase, so that all leases can expire.
     fn refresh_lease(&mut self, client: u8, line: usize) {
         if let Some(request) = self.state_mut().refreshes.remove(&line).filter(|_| self.world.phase == Phase::Safety) {
             let operation = OperationId(FIRST_REFRESH_ID + line as u64);
@@ -162,12 +165,12 @@ impl Driver<'_> {
         let Action::Client { command, .. } = self.world.scenario.plan[pending.line].action.clone() else {
             unreachable!("only a command is pending here")
         };
-        let (observed, mut why) = match outcome {
+        let (observed, mut description) = match outcome {
             Outcome::Done { reply, .. } => {
                 (Observed::of_reply(&pending.request, reply), reply_text(&pending.request, reply))
             }
-            Outcome::NotDone { why } => (Expected::NotDone.into(), why.to_string()),
-            Outcome::Unknown { why } => (Expected::Unknown.into(), why.to_string()),
+            Outcome::NotDone { why: reason } => (Expected::NotDone.into(), reason.to_string()),
+            Outcome::Unknown { why: reason } => (Expected::Unknown.into(), reason.to_string()),
         };
         if let (Some(name), Some(OperationReply::Granted { lease, .. })) = (command.lease_name, last_reply(outcome)) {
             self.state_mut().leases.insert(name, lease);
@@ -187,27 +190,28 @@ impl Driver<'_> {
             }
             (CommandKind::Watch { from, .. }, Outcome::Done { revision, .. }) => {
                 let from = from.unwrap_or(revision.next());
-                why = format!("watching from revision {from}");
+                description = format!("watching from revision {from}");
                 schedule_planned_watch(self.world, client, pending.line, from);
             }
-            (_, Outcome::Done { revision, .. }) if observed.is_ok => why += &format!(" @ revision {revision}"),
+            (_, Outcome::Done { revision, .. }) if observed.is_ok => description += &format!(" @ revision {revision}"),
             _ => {}
         }
         if let Ok(number) = u32::try_from(operation.0) {
             self.world.fold_digest(u64::from(number) << 8 | u64::from(client));
-            self.world.end_unrecorded(client, number, &observed, why);
+            self.world.end_unrecorded(client, number, &observed, description);
         }
         true
     }
 
-    /// As in `ios lease keep`. `None` if the lease has ended.
+    /// The delay until the next refresh: a third of the TTL after the last was sent, as in `ios lease keep`. Returns
+    /// `None` if the lease has expired or was revoked.
     fn refresh_delay(&self, sent_at: Time, outcome: &Outcome) -> Option<Nanos> {
         let Some(OperationReply::Refreshed(ttls)) = last_reply(outcome) else { return Some(REFRESH_RETRY) };
         let ttl = ttls.items().next().filter(|ttl| *ttl > Nanos::ZERO)?;
         Some((sent_at + Nanos(ttl.0 / 3)).max(self.world.now()).since(self.world.now()))
     }
 
-    /// Ends the commands of a client whose process has died.
+    /// Ends the pending commands of a crashed client with an unknown outcome.
     fn drop_commands(&mut self, client: u8) {
         let dropped: Vec<_> = self.state().pending.keys().copied().filter(|(owner, _)| *owner == client).collect();
         for key @ (_, OperationId(id)) in dropped {

@@ -4,7 +4,7 @@
 //! | module | clients |
 //! | --- | --- |
 //! | [`watches`] | watch keys |
-//! | [`claims`] | compete for a lock, leadership or the permits of a semaphore |
+//! | [`locks`] | compete for a lock, leadership or the permits of a semaphore |
 //! | [`requests`] | send all kinds of requests, undo changes, and administer users |
 //! | [`backups`] | copy snapshots, and keep an archive |
 //! | [`commands`] | run the commands of the plan that the history cannot express |
@@ -27,7 +27,8 @@ const REQUEST_IDS: Range<u64> = 1 << 60..1 << 62;
 const ARCHIVE_IDS: Range<u64> = 1 << 62..u64::MAX;
 
 impl Default for Registry {
-    /// The order decides which of two simultaneous steps comes first, so a different one changes the digests.
+    /// The order of the workloads decides which of two simultaneous steps runs first, so changing it changes the
+    /// digests.
     fn default() -> Self {
         Self(vec![&watches::Watches, &locks::Locks, &requests::Requests, &backups::Backups, &commands::Commands])
     }

@@ -1,4 +1,4 @@
-//! Chooses when members are audited.
+//! Chooses when members are audited. An audit runs the checks of one member that are too expensive for every event.
 
 use super::{World, client_driver::OPERATOR};
 use crate::{choice::Stream, oracles::Kind, system_under_test::AnyService};
@@ -37,13 +37,16 @@ impl World {
         self.rebuild_during_faults();
     }
 
+    /// Audits every member. Then lets the oracles check that one random member leaks nothing when all its clients
+    /// leave.
     pub(super) fn audit_at_end(&mut self) {
         let ids: Vec<NodeId> = self.processes.iter().map(|process| process.id).collect();
         ids.iter().for_each(|id| self.audit(*id));
         let id = ids[self.choose.between(0, ids.len() as u64 - 1, Stream::Audit, &[]) as usize];
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
-        let connections = (0..).zip(&self.connections).filter(|(_, it)| it.node == (id, process.incarnation));
+        let connections =
+            (0..).zip(&self.connections).filter(|(_, connection)| connection.node == (id, process.incarnation));
         let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]);
         let mut inputs: Vec<_> = connections.map(|connection| Input::ClientClosed { connection }).collect();
         let local_time = process.clock.read(now);

@@ -1,7 +1,7 @@
-//! Bits that flip in a member's memory.
+//! The fault that flips a bit in a member's memory.
 //!
-//! A flipped bit needs no allowance from the oracles of replies, watches and backups: a member must stop before it
-//! uses the value. Only the checks that look into its store pass it over.
+//! The oracles for replies, watches and backups make no exception for a flipped bit, because the member must halt
+//! before it uses the corrupted value. Only the checks that inspect the member's store directly skip that member.
 
 use super::{
     World,
@@ -19,7 +19,7 @@ impl Fault for Flip {
         let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_corrupt()) else {
             return false;
         };
-        // The chosen change may have created its key, and then has no past value.
+        // The chosen change has no past value if it created its key. A current value is corrupted instead.
         let has_hit_past_value = choice % 2 == 1 && store.flip_bit(MemoryPart::PastValue, choice / 2);
         if !has_hit_past_value && !store.flip_bit(MemoryPart::Value, choice / 2) {
             return false;
@@ -29,7 +29,7 @@ impl Fault for Flip {
         world.describe(id, || FaultText {
             label: "bit flips",
             trace: "a bit of a value flips in memory".into(),
-            story: format!("A bit of a value flips in the memory of {id}."),
+            explanation: format!("A bit of a value flips in the memory of {id}."),
         });
         true
     }

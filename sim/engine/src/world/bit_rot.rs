@@ -1,5 +1,6 @@
-//! Bit rot: damages bytes on a disk. The fault budget (`fault_budget/`) allows only damage that the protocol promises
-//! to survive. This module also tells the ghost, the simulator's record of the truth, what each disk holds durably.
+//! Bit rot: corrupts bytes on a disk. The fault budget (`fault_budget/`) allows only corruption that the protocol
+//! promises to survive. This module also tells the ghost, the simulator's record of the truth, what each disk holds
+//! durably.
 
 use super::{
     World,
@@ -21,10 +22,16 @@ use crate::{
 use iosdb_core::{DiskAction, FileId, NodeId, ReadDisk, Timer, journal::Fact};
 
 impl World {
-    /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
-    pub(super) fn rot(&mut self, id: NodeId, part: BitRotPart, index: Option<u64>, damage: Corruption) -> bool {
+    /// Corrupts durable bytes of a node's disk, if the fault budget allows. Returns whether anything was corrupted.
+    pub(super) fn inject_bit_rot(
+        &mut self,
+        id: NodeId,
+        part: BitRotPart,
+        index: Option<u64>,
+        corruption: Corruption,
+    ) -> bool {
         let (record, file, (offset, length)) =
-            match self.budget.choose_bit_rot_target(self.choose, id, part, index, damage) {
+            match self.budget.choose_bit_rot_target(self.choose, id, part, index, corruption) {
                 BitRotTarget::Nothing => return false,
                 BitRotTarget::Forbidden => {
                     self.outcome.counters.count(Counter::RotRefused);
@@ -49,24 +56,24 @@ impl World {
                 }
             };
         let (offset, length) =
-            if damage == Corruption::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
-        if !self.corrupt_extent(id, part, file, (offset, length), damage) {
+            if corruption == Corruption::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
+        if !self.corrupt_extent(id, part, file, (offset, length), corruption) {
             return false;
         }
-        if damage == Corruption::Bit && self.budget.record_flip(id, (file, offset, length)) {
+        if corruption == Corruption::Bit && self.budget.record_flip(id, (file, offset, length)) {
             self.ghost().on_disk_made_readable();
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
-        self.emit(Kind::Rotted(id));
+        self.emit(Kind::DiskCorrupted(id));
         self.budget.record_bit_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
             let part = part.word();
-            let damage = damage.word();
+            let corruption = corruption.word();
             FaultText {
                 label: "rots",
-                trace: format!("{file} rots: {part} {damage}"),
-                story: format!("Bytes of {id} rot, in its {file}: {part}, {damage}."),
+                trace: format!("{file} rots: {part} {corruption}"),
+                explanation: format!("Bytes of {id} rot, in its {file}: {part}, {corruption}."),
             }
         });
         self.outcome.counters.count(match part {
@@ -84,48 +91,48 @@ impl World {
         if !self.budget.may_make_readable(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
             return false;
         }
-        self.emit(Kind::Rotted(id));
+        self.emit(Kind::DiskCorrupted(id));
         self.budget.mark_corrupted(id);
         self.ghost().on_disk_made_readable();
         self.outcome.counters.count(Counter::DisksMadeReadable);
         self.describe(id, || FaultText {
             label: "readable again",
             trace: "disk is readable again".into(),
-            story: format!("The unreadable bytes of {id} are readable again."),
+            explanation: format!("The unreadable bytes of {id} are readable again."),
         });
         true
     }
 
-    /// Damages the given bytes. Returns whether that changed anything.
+    /// Corrupts `extent`, an offset and a length in `file`. Returns whether that changed anything.
     fn corrupt_extent(
         &mut self,
         id: NodeId,
         part: BitRotPart,
         file: FileId,
         extent: (u64, u64),
-        damage: Corruption,
+        corruption: Corruption,
     ) -> bool {
         let choose = self.choose;
         let (offset, length) = extent;
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
         let random_bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
-        match damage {
+        match corruption {
             Corruption::Bit => flip_bit(&mut bytes, random_bits(0)),
             Corruption::Zero => bytes.fill(0),
             Corruption::Whole => {
-                for (position, word) in bytes.chunks_mut(8).enumerate() {
-                    // Never all zeros, because that is a separate kind of damage.
+                for (position, chunk) in bytes.chunks_mut(8).enumerate() {
+                    // Never all zeros, because that is a separate kind of corruption.
                     let noise = (random_bits(position as u64 + 1) | 1).to_le_bytes();
-                    word.copy_from_slice(&noise[..word.len()]);
+                    chunk.copy_from_slice(&noise[..chunk.len()]);
                 }
             }
             Corruption::Older => bytes = disk.read_earlier(file, offset, bytes.len()),
             Corruption::Misdirected if part == BitRotPart::Segment => {
                 let files = disk.files().expect("a simulated directory can be listed");
-                let (other, _) = files[random_bits(0) as usize % files.len()];
+                let (source_file, _) = files[random_bits(0) as usize % files.len()];
                 let length = bytes.len();
-                bytes = disk.read_durable(other, 0, length);
+                bytes = disk.read_durable(source_file, 0, length);
                 bytes.resize(length, 0);
             }
             Corruption::Misdirected => {
@@ -151,7 +158,8 @@ impl World {
             DiskAction::Reuse { .. } => self.outcome.counters.count(Counter::SegmentsReused),
             _ => {}
         }
-        // A crash would do harm only until the next write of the identity, and few runs have one just then.
+        // Check directly that the node does not discard a file that it still needs. A crash would reveal that mistake
+        // only until the next write of the identity file, and few runs have a crash in that short interval.
         if let DiskAction::Remove { file } | DiskAction::Reuse { old: file, .. } = action
             && let Some(index) = self.budget.needed_index_in(id, *file)
         {
@@ -176,11 +184,11 @@ impl World {
         has_records
     }
 
-    /// Called when a node with a damaged disk has finished a group commit. If the node reports that its log and state
-    /// are complete, the fault budget counts its disk as clean (undamaged) again. The repairs are durable by then,
-    /// because a group commit writes all waiting records and no other disk operation is pending.
+    /// Called when a node with a corrupted disk has finished a group commit. If the node reports that its log and state
+    /// are complete, the fault budget counts its disk as clean again. The repairs are durable by then, because a group
+    /// commit writes all waiting records and no other disk operation is pending.
     ///
-    /// A disk still counts as damaged while it has unsynced writes of an earlier process. Those writes may hold the
+    /// A disk still counts as corrupted while it has unsynced writes of an earlier process. Those writes may hold the
     /// only intact copies of some records. The repair would then rely on data that a power loss can remove.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];

@@ -14,18 +14,27 @@ use iosdb_core::{
 };
 use iosdb_store::{Operation, archive::BackupRequest, encode_list};
 
-/// Gives the keys of random requests several versions, and leases that end during most runs.
+/// The requests that fill the initial backup. They give several versions to the keys that random requests use, and
+/// attach some keys to leases that are short enough to expire during most runs.
 fn requests_before_backup() -> Vec<Bytes> {
     const PUTS: u64 = 8;
     let follow = Operation::Backup(BackupRequest::Follow);
     let grants = [(1, 900), (2, 300)].map(|(id, ttl)| Operation::Grant { lease: LeaseId(id), ttl: Nanos::millis(ttl) });
     let puts = (0..PUTS).map(|number| Operation::put_with_lease(random_key(number), b"1", LeaseId(number % 3)));
-    // A backup has no history.
+    // Compact, because a backup contains no history.
     let compact = Operation::Compact { revision: Revision(1 + PUTS) };
-    [follow].into_iter().chain(grants).chain(puts).chain([compact]).map(|it| encode_list(&[it]).into()).collect()
+    [follow]
+        .into_iter()
+        .chain(grants)
+        .chain(puts)
+        .chain([compact])
+        .map(|operation| encode_list(&[operation]).into())
+        .collect()
 }
 
 impl World {
+    /// Formats the disk of every member of `configuration`, and sets the clock skew of every machine. The disks of
+    /// spare machines stay empty.
     pub(super) fn format(&mut self, configuration: &Configuration) {
         let backup = self.scenario.cluster.restored.then(|| self.initial_backup(configuration));
         for position in 0..self.processes.len() {
@@ -57,8 +66,8 @@ impl World {
             Vec::new()
         };
         setup.extend(SETUP.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
-        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
-        setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));
+        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+        setup.iter().for_each(|request| service.apply(&context, request, &mut Vec::new()));
         let state = self.state_of(service, configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
         if !setup.is_empty() {
@@ -102,16 +111,16 @@ impl World {
         configuration: &Configuration,
         state: Option<&Machine<AnyService>>,
     ) -> Vec<DiskAction> {
-        let random_word = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half]);
+        let random_u64 = |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half]);
         match state {
             Some(state) => {
                 let restoration =
-                    Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, random_word(1));
+                    Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, random_u64(1));
                 restoration.expect("the counters of a new state cannot overflow").collect()
             }
             None => {
-                let nonce = DataDirectoryId(u128::from(random_word(0)) << 64 | u128::from(random_word(1)));
-                journal::format(id, nonce, configuration)
+                let data_directory_id = DataDirectoryId(u128::from(random_u64(0)) << 64 | u128::from(random_u64(1)));
+                journal::format(id, data_directory_id, configuration)
             }
         }
     }

@@ -1,8 +1,8 @@
-//! The bulk lane of a link with a finite bandwidth. The lane carries large messages, which control messages may
-//! overtake. It uses the real [`Outbox`], which cuts messages into pieces and waits for acknowledgements (acks).
+//! The bulk queue of a link with a finite bandwidth. The queue carries large messages, which control messages may
+//! overtake. It uses the real [`Outbox`], which cuts messages into chunks and waits for acknowledgements (acks).
 //!
-//! A message enters the network when its last piece is sent; the usual faults then apply. Pieces and acks are
-//! never lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
+//! A message enters the network when its last chunk is sent; the usual faults then apply. Chunks and acks are never
+//! lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
 //! connection has a new outbox, and everything in the old one is lost.
 
 use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
@@ -18,7 +18,7 @@ use std::rc::Rc;
 #[derive(Debug)]
 pub(super) struct BulkQueue {
     outbox: Outbox<Rc<(MessageKey, PeerMessage)>>,
-    /// Counts the resets of the lane, so that signals from an earlier connection are ignored.
+    /// Counts the resets of the queue, so that signals from an earlier connection are ignored.
     connection: u32,
 }
 
@@ -28,12 +28,12 @@ impl BulkQueue {
     }
 }
 
-/// A piece or an ack in transit. The arrival of a piece is simulated only if the piece asks for an ack, or announces
+/// A chunk or an ack in transit. The arrival of a chunk is simulated only if the chunk requests an ack, or announces
 /// that more bulk data waits at the sender (a backlog).
 #[derive(Clone, Copy, Debug)]
 pub struct BulkQueueSignal {
-    /// The sender and the receiver of the lane.
-    pub lane: (NodeId, NodeId),
+    /// The sender and the receiver of the bulk data.
+    pub direction: (NodeId, NodeId),
     connection: u32,
     kind: SignalKind,
 }
@@ -45,26 +45,26 @@ enum SignalKind {
 }
 
 impl BulkQueueSignal {
-    /// The sender and the receiver of the signal. An ack travels against the direction of its lane.
+    /// The sender and the receiver of the signal. An ack travels in the opposite direction to the bulk data.
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
-            SignalKind::Chunk { .. } => self.lane,
-            SignalKind::Ack(_) => (self.lane.1, self.lane.0),
+            SignalKind::Chunk { .. } => self.direction,
+            SignalKind::Ack(_) => (self.direction.1, self.direction.0),
         }
     }
 }
 
 impl World {
-    fn lane(&mut self, (from, to): (NodeId, NodeId)) -> &mut BulkQueue {
+    fn bulk_queue(&mut self, (from, to): (NodeId, NodeId)) -> &mut BulkQueue {
         &mut self.resources.bulk_queues[usize::from(from.0) * self.processes.len() + usize::from(to.0)]
     }
 
-    /// Empties the lane when a member's connection to a peer ends or a new one begins.
+    /// Empties the queue when a member's connection to a peer closes or a new one opens.
     pub(super) fn reset_bulk_queue(&mut self, from: NodeId, to: NodeId) {
         if self.resources.has_limits {
             let outbox = Outbox::new(&self.scenario.cluster.options);
-            let lane = self.lane((from, to));
-            *lane = BulkQueue { outbox, connection: lane.connection + 1 };
+            let queue = self.bulk_queue((from, to));
+            *queue = BulkQueue { outbox, connection: queue.connection + 1 };
         }
     }
 
@@ -73,7 +73,7 @@ impl World {
         let bytes = message_bytes(&message) as usize;
         let buffer_bytes = self.scenario.network.buffer;
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
-        let outbox = &mut self.lane((from, to)).outbox;
+        let outbox = &mut self.bulk_queue((from, to)).outbox;
         let queued = outbox.queued_bytes() as u64;
         if is_connected && queued <= buffer_bytes && outbox.push(Rc::new((key, message)), bytes) {
             return self.release_chunks((from, to));
@@ -84,23 +84,23 @@ impl World {
         self.emit(Kind::LinkDisturbed { from, to, until: self.queue.now() });
     }
 
-    /// Sends all pieces that the lane's outbox allows to be sent now.
-    fn release_chunks(&mut self, lane: (NodeId, NodeId)) {
+    /// Sends all chunks that the queue's outbox allows to be sent now.
+    fn release_chunks(&mut self, direction: (NodeId, NodeId)) {
         let now = self.now();
-        let connection = self.lane(lane).connection;
-        while let Some(piece) = self.lane(lane).outbox.next(now) {
-            let wants_ack = piece.wants_ack;
-            let has_backlog = piece.has_backlog;
+        let connection = self.bulk_queue(direction).connection;
+        while let Some(chunk) = self.bulk_queue(direction).outbox.next(now) {
+            let wants_ack = chunk.wants_ack;
+            let has_backlog = chunk.has_backlog;
             let departs_at =
-                self.reserve_link_time((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
-            if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
+                self.reserve_link_time((direction.0.0, direction.1.0), (chunk.head().len() + chunk.range.len()) as u64);
+            if let Some(frame) = chunk.frame.filter(|_| chunk.is_last) {
                 let (key, message) = Rc::unwrap_or_clone(frame);
-                self.schedule_arrivals(Some(departs_at), lane, key, message);
+                self.schedule_arrivals(Some(departs_at), direction, key, message);
             }
             if wants_ack || has_backlog {
                 self.send_signal(
                     departs_at,
-                    BulkQueueSignal { lane, connection, kind: SignalKind::Chunk { wants_ack, has_backlog } },
+                    BulkQueueSignal { direction, connection, kind: SignalKind::Chunk { wants_ack, has_backlog } },
                 );
             }
         }
@@ -112,9 +112,9 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::BulkQueueSignal(signal));
     }
 
-    /// Handles the arrival of a piece or an ack.
+    /// Handles the arrival of a chunk or an ack.
     pub(super) fn on_bulk_queue_signal(&mut self, signal: BulkQueueSignal) {
-        if self.lane(signal.lane).connection != signal.connection {
+        if self.bulk_queue(signal.direction).connection != signal.connection {
             return;
         }
         let now = self.now();
@@ -123,7 +123,7 @@ impl World {
         let is_cut = self.network.is_blocked(peer.0, id.0) || self.network.is_clogged(peer.0, id.0);
         if is_cut || process.paused || !process.is_running() {
             let retry_at = now + self.scenario.cluster.options.heartbeat;
-            self.emit(Kind::LinkDisturbed { from: signal.lane.0, to: signal.lane.1, until: retry_at });
+            self.emit(Kind::LinkDisturbed { from: signal.direction.0, to: signal.direction.1, until: retry_at });
             self.queue.put(retry_at, Class::Ready, Scheduled::BulkQueueSignal(signal));
             return;
         }
@@ -137,8 +137,8 @@ impl World {
                 has_backlog
             }
             SignalKind::Ack(ack) => {
-                let is_transferring = self.lane(signal.lane).outbox.on_ack(now, ack);
-                self.release_chunks(signal.lane);
+                let is_transferring = self.bulk_queue(signal.direction).outbox.on_ack(now, ack);
+                self.release_chunks(signal.direction);
                 is_transferring
             }
         };

@@ -4,7 +4,7 @@
 //! In the safety phase, the next fault usually comes before the time bounds of the oracles `availability` and `wakeup`
 //! expire. So a scenario with the directive `calm` continues after its liveness phase has succeeded:
 //! 1. If the cluster can do without its leader, the leader's process crashes, and every client begins a write. When all
-//!    clients have their answers, the old leader restarts. Then the same happens with a power loss. Both failovers are
+//!    clients have their replies, the old leader restarts. Then the same happens with a power loss. Both failovers are
 //!    timed ([`crate::failover`]).
 //! 2. Clients work at a slow pace, until a phase 1 quorum and a phase 2 quorum have been undisturbed for as long as an
 //!    election may take (`election_bound`).
@@ -35,6 +35,7 @@ const QUIET_TIMEOUTS_MAX: u64 = 24;
 /// During the time without faults, the clients together begin this many operations per election timeout.
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
 
+/// The progress of the calm stretch.
 #[derive(Debug, Default)]
 pub struct Calm {
     stage: Stage,
@@ -104,7 +105,8 @@ impl World {
     fn enter_stage(&mut self, stage: Stage) {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         let longest_stage = if stage == Stage::Over { Nanos::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
-        (self.liveness.calm.stage, self.liveness.calm.stage_began_at) = (stage, self.now());
+        self.liveness.calm.stage = stage;
+        self.liveness.calm.stage_began_at = self.now();
         self.phase = Phase::Liveness(self.now() + longest_stage + within);
     }
 
@@ -194,10 +196,10 @@ impl World {
             && (bound > longest || elapsed >= longest || !self.oracles.availability.healthy_set(now - bound).is_empty())
     }
 
-    /// Makes the next client begin an operation. Clients take turns, and a client with a pending operation skips its
-    /// turn.
-    fn begin_quiet_operation(&mut self, turn: u64) {
-        let position = (turn as usize).checked_rem(self.clients.len());
+    /// Makes the next client, in round-robin order, begin an operation. Does nothing if that client still has a pending
+    /// operation.
+    fn begin_quiet_operation(&mut self, operation_number: u64) {
+        let position = (operation_number as usize).checked_rem(self.clients.len());
         let client = position.map(|position| &mut self.clients[position]);
         let Some(client) = client.filter(|client| client.pending.is_empty()) else { return };
         client.operations_generated += 1;
@@ -219,7 +221,7 @@ impl World {
         }
     }
 
-    /// Once every client has the answer to its write, records how long the failover blocked writes.
+    /// Once every client has the reply to its write, records how long the failover blocked writes.
     pub(super) fn observe_failover_writes(&mut self) {
         if self.clients.iter().all(|client| client.final_operations_left < FINAL_OPERATIONS) {
             self.reach_milestone(Milestone::Writes, None);

@@ -1,4 +1,5 @@
-//! Passes the changes of the store to the oracles, and keeps those of other workloads out of the clients' history.
+//! Passes the changes of the store to the oracles, and keeps the changes that other workloads make out of the native
+//! clients' history, which is checked for linearizability.
 
 use super::World;
 use crate::{
@@ -16,19 +17,19 @@ use iosdb_core::{Revision, client::ExecutionMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
-/// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
+/// of lock holders (locks, leadership and semaphore permits) and to the check of the clients' history.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
     /// The first revision that is not recorded yet.
     next: Revision,
     /// The revision of the last recorded change.
     latest: Revision,
-    /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
+    /// The revisions that the clients' history omits. Most belong to *other workloads*: locks, the bank, random
     /// requests and etcd clients.
     left_out: LeftOut,
     /// Whether other workloads write the keys of the history: [`Scenario::has_outside_writes`].
     pub has_outside_writes: bool,
-    /// All attempts of the writes in the history. Complete only with outside writes.
+    /// Every attempt of the writes in the history. It is filled only if `has_outside_writes` is true.
     pub attempts: BTreeSet<WriteKey>,
 }
 
@@ -50,6 +51,8 @@ impl ChangeLog {
 }
 
 impl World {
+    /// Whether the clients' history covers `key`: either no other workload owns the key, or the scenario's plan uses
+    /// it.
     fn is_history_key(&self, key: &[u8]) -> bool {
         let is_in_queue = |(name, _)| key.strip_prefix(name).is_some_and(|rest: &[u8]| rest.starts_with(b"/"));
         let is_of_workload = self.registry().owns_key(key) || self.scenario.planned_locks().any(is_in_queue);
@@ -91,7 +94,12 @@ impl World {
                     leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
                 }
             }
-            let cause = self.oracles.model.executions.iter().find(|it| it.before < revision && it.after == revision);
+            let cause = self
+                .oracles
+                .model
+                .executions
+                .iter()
+                .find(|execution| execution.before < revision && execution.after == revision);
             let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
             if self.change_log.has_outside_writes && is_in_history && is_outside {
                 self.record_outside_write(revision, &changes);
@@ -99,8 +107,9 @@ impl World {
         }
     }
 
-    /// Adds to the history what another workload has done to its keys. The operation takes no time: nobody has seen the
-    /// revision before its first execution, and everybody who begins later must see it.
+    /// Adds another workload's write to keys of the history as an operation of the history. The operation is
+    /// instantaneous, because no client can have seen the revision before its first execution, and every operation that
+    /// begins later must see it.
     fn record_outside_write(&mut self, revision: Revision, changes: &[Change]) {
         let modified = Some(history::store::change_count(revision));
         let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
@@ -109,7 +118,8 @@ impl World {
                 (StoreCommand::Put { key, value: after.value[..].into() }, CommandReply::Written { modified })
             }
         };
-        let (commands, answers) = changes.iter().filter(|it| self.is_history_key(&it.after.key)).map(convert).unzip();
+        let (commands, answers) =
+            changes.iter().filter(|change| self.is_history_key(&change.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
         let now = self.now().0;
         let client = self.scenario.cluster.clients;

@@ -42,7 +42,7 @@ pub struct SimClient {
     pub operations_begun: u32,
     /// The number of operations that the workload has generated for this client.
     pub operations_generated: u32,
-    /// The operations that have not ended, as positions in the history that the linearizability checker gets.
+    /// The operations that have not completed, as positions in the history that the linearizability checker gets.
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
@@ -55,7 +55,7 @@ pub struct SimClient {
 /// The state of a client's connection to one endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EndpointState {
-    /// The number of the latest connection attempt. It is used to recognise late answers to earlier attempts.
+    /// The number of the latest connection attempt. It is used to recognise late results of earlier attempts.
     pub attempt: u32,
     pub connection: Option<ConnectionId>,
     /// Whether an attempt is in flight.
@@ -63,7 +63,7 @@ pub struct EndpointState {
 }
 
 impl EndpointState {
-    /// Handles the answer to a connection attempt. Returns the input for the client, or `None` if the client no longer
+    /// Handles the result of a connection attempt. Returns the input for the client, or `None` if the client no longer
     /// waits for that attempt.
     pub fn on_connect_result(
         &mut self,
@@ -97,7 +97,7 @@ pub struct SimConnection {
     pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub is_closed: bool,
-    /// In a run with user accounts, set by the first request.
+    /// The caller of this connection. It is set by the first request, and only in a run with user accounts.
     pub caller: Option<Caller>,
 }
 
@@ -111,20 +111,22 @@ pub fn to_history_commands(operation: &Operation) -> Vec<history::StoreCommand> 
     operation.commands.iter().map(StoreCommand::to_history).collect()
 }
 
-/// Tells the history of a lowered `range_keys`, which the checker's model does not know. A page of a native client ends
-/// after that many keys. A request in the log cannot have pages, so it is refused if it asks for more. The oracle
-/// `model` checks that this refusal has its cause.
+/// Adapts the history to a `range_keys` limit below the default, because the checker's model does not know that limit.
+/// A page of a native client contains at most that many keys. A request that goes through the log cannot be split into
+/// pages, so it is rejected if it asks for more keys, and is then recorded as not done. The oracle `model` checks that
+/// such a rejection is justified.
 pub fn apply_range_limit(
     history: &mut history::History,
     position: usize,
     range_keys: usize,
     outcome: history::Outcome,
 ) -> history::Outcome {
-    let is_above = |verb: &history::StoreCommand| {
-        matches!(verb, history::StoreCommand::List { limit, .. }
+    let exceeds_limit = |command: &history::StoreCommand| {
+        matches!(command, history::StoreCommand::List { limit, .. }
             if *limit as usize > range_keys)
     };
-    if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(is_above) {
+    if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(exceeds_limit)
+    {
         return outcome;
     }
     history.limit_pages(position, range_keys as u32);

@@ -50,7 +50,7 @@ use std::{fmt, mem};
 /// Probability, per million, that a read-only operation goes through the log anyway.
 const LOGGED_READS_PPM: u32 = 100_000;
 
-/// The retry interval for an unanswered connection attempt.
+/// The retry interval for a connection attempt that gets no response.
 const CONNECT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 
 pub(super) use crate::oracles::view::OPERATOR;
@@ -63,7 +63,7 @@ fn destination(
     EndpointId(endpoint): EndpointId,
 ) -> Option<NodeId> {
     match (cluster.reach, endpoint) {
-        // The member may be gone for good, so the operator has forwarded the port to another.
+        // The member may never come back, so the operator has forwarded the port to a stable member.
         (Reach::One, 0) if !stable.is_empty() && !stable.contains(client.members[0]) => stable.iter().next(),
         (Reach::All, _) | (Reach::One, 0) => Some(client.members[endpoint]),
         (Reach::Balancer, 0) => {
@@ -167,7 +167,7 @@ impl World {
             Scheduled::BeginOperation { client, .. } => self.deliver_to_client(client, item),
             Scheduled::Workload(ref step) => {
                 let (client_id, incarnation) = step.client().expect("the step belongs to a client");
-                // Otherwise the client's process has ended.
+                // Drop the step if the process that scheduled it has exited.
                 if self.clients[usize::from(client_id)].incarnation == incarnation {
                     self.deliver_to_client(client_id, item);
                 }
@@ -198,14 +198,14 @@ impl World {
             self.enqueue_for_cpu(client_end, node, item);
             return;
         }
-        let why = if process.is_running() { Loss::ConnectionClosed } else { Loss::ReceiverDown };
+        let loss = if process.is_running() { Loss::ConnectionClosed } else { Loss::ReceiverDown };
         if process.is_running() || !process.is_powered_off {
             // The machine is running but does not know this connection, so it responds with a reset.
             let delay = self.network.notification_delay(node.0, client_end, connection.0);
             self.break_connection(connection, delay);
         }
         if self.is_traced() {
-            self.trace_loss(&item, why);
+            self.trace_loss(&item, loss);
         }
     }
 
@@ -384,7 +384,7 @@ impl World {
         self.outcome.coverage.record_variant(&input);
         self.outcome.operations += u64::from(matches!(input, ClientInput::Submit { .. }));
         if self.is_traced() {
-            self.trace_side_request(client_id, &input);
+            self.trace_unrecorded_request(client_id, &input);
         }
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
         self.emit(Kind::ClientStepped { client: client_id, outputs: &outputs });
@@ -398,10 +398,10 @@ impl World {
         self.schedule_client_timer(client_id);
     }
 
-    /// Counts the end of any operation of a native client.
+    /// Counts the outcome of any operation of a native client.
     fn count_outcome(&mut self, client_id: u8, operation: OperationId, outcome: &Outcome) {
         if self.is_traced() {
-            self.trace_side_outcome(client_id, operation, outcome);
+            self.trace_unrecorded_outcome(client_id, operation, outcome);
         }
         match outcome {
             Outcome::Done { .. } => self.outcome.counters.count(Counter::AllAnswered),
@@ -414,7 +414,7 @@ impl World {
         if let ClientOutput::Complete { operation, outcome } = &output {
             self.count_outcome(client_id, *operation, outcome);
         }
-        if self.offer(|workload, world| workload.on_client_output(world, client_id, &output)) {
+        if self.offer_to_workloads(|workload, world| workload.on_client_output(world, client_id, &output)) {
             return;
         }
         let client = &mut self.clients[usize::from(client_id)];
@@ -468,11 +468,11 @@ impl World {
                     format!("c{client_id} gets events of {}, which it never began", cited(&watch)),
                 );
             }
-            ClientOutput::Event(node_event) => {
+            ClientOutput::Event(event) => {
                 if self.is_traced() {
-                    self.trace(TraceEvent::ClientEvent { client: client_id, node_event });
+                    self.trace(TraceEvent::ClientEvent { client: client_id, node_event: event });
                 }
-                self.count_client_event(&node_event);
+                self.count_client_event(&event);
             }
             ClientOutput::WatchEnded { .. } | ClientOutput::Closed => {}
         }
@@ -486,9 +486,10 @@ impl World {
             if let Some(position) = pending.find(has_same_payload) {
                 self.records[*position].key = Some((*session, *sequence));
             }
-            // An operation that has ended counts too, or a wrong late attempt would pass for another client's write.
+            // Completed operations are searched too. Otherwise, an erroneous late retry would be mistaken for another
+            // client's write.
             let mut records = self.records.iter().rev();
-            if self.change_log.has_outside_writes && records.any(|it| it.request.as_ptr() == payload.as_ptr()) {
+            if self.change_log.has_outside_writes && records.any(|record| record.request.as_ptr() == payload.as_ptr()) {
                 self.change_log.attempts.insert((*session, *sequence));
             }
         }
@@ -501,8 +502,8 @@ impl World {
 
     /// Closes the client's end of a connection. The member is notified after it has received everything sent earlier.
     fn close_connection(&mut self, connection: ConnectionId) {
-        let subject = MessageFields { kind: MessageKind::Request, view: None, index: None };
-        let key = MessageKey { subject, number: u64::MAX - connection.0 };
+        let fields = MessageFields { kind: MessageKind::Request, view: None, index: None };
+        let key = MessageKey { fields, number: u64::MAX - connection.0 };
         let text = if self.is_traced() { "HungUp".to_string() } else { String::new() };
         self.send_on(connection, key, text, |message_id| Scheduled::ClientClosed { connection, message_id });
     }
@@ -516,23 +517,23 @@ impl World {
         make_item: impl FnOnce(MessageId) -> Scheduled,
     ) {
         let link = self.link_ends(connection);
-        let subject = key.subject;
+        let fields = key.fields;
         let message_id = self.next_message_id();
         let mut item = make_item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
         self.emit(Kind::RequestSent { to: NodeId(link.1), bytes });
         let departs_at = self.departure_time(link, || bytes);
         let mut arrivals = self.send_on_link(departs_at, link, key);
-        match (&item, arrivals.damage) {
+        match (&item, arrivals.corruption) {
             (Scheduled::Request { request, .. }, Some(bits)) => {
                 self.check_corrupted_frame(request, bits);
                 item = Scheduled::Unreadable { connection, by_client: false };
             }
-            // Only a request can be damaged: a close notification has no bytes.
-            _ => arrivals.damage = None,
+            // Only a request can be corrupted, because a close notification has no bytes.
+            _ => arrivals.corruption = None,
         }
         if self.is_traced() {
-            self.trace_sent(message_id, link, subject, arrivals, text);
+            self.trace_sent(message_id, link, fields, arrivals, text);
         }
         // A stream never duplicates messages, so there is at most one arrival.
         if let Some(time) = arrivals.iter().next() {
@@ -542,11 +543,10 @@ impl World {
         }
     }
 
-    /// Makes a client begin the next operation of its generated workload. `self.system_under_test` is the service under test, if
-    /// that service is not the store.
+    /// Makes a client begin the next operation of its generated workload, on the store or on another service.
     fn begin_generated(&mut self, client_id: u8, number: u32) {
-        if let Some(subject) = self.system_under_test.clone() {
-            return self.submit_request(&subject, client_id, Origin::Workload);
+        if let Some(system) = self.system_under_test.clone() {
+            return self.submit_request(&system, client_id, Origin::Workload);
         }
         let operation = self.scenario.workload.operation(self.choose, client_id, number);
         self.submit_operation(client_id, operation, Origin::Workload);
@@ -563,7 +563,7 @@ impl World {
         };
         self.outcome.coverage.record_variant(&operation.mode);
         let commands = to_history_commands(&operation);
-        commands.iter().for_each(|verb| self.outcome.coverage.record_variant(verb));
+        commands.iter().for_each(|command| self.outcome.coverage.record_variant(command));
         self.send_operation(client_id, (execution_mode, encode(&operation)), commands, origin, &operation);
     }
 
@@ -592,7 +592,7 @@ impl World {
         let payload = request.clone();
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
         let position = self.records.len() - 1;
-        if self.offer(|workload, world| workload.send_operation(world, position)) {
+        if self.offer_to_workloads(|workload, world| workload.send_operation(world, position)) {
             return;
         }
         if self.is_traced() {
@@ -616,7 +616,7 @@ impl World {
         );
     }
 
-    /// Records the outcome of an operation that has ended.
+    /// Records the outcome of a completed operation.
     fn complete(&mut self, client_id: u8, operation: OperationId, outcome: Outcome) {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
@@ -649,7 +649,7 @@ impl World {
             }
         }
         if let (Some(actor), Outcome::Done { reply, .. }) = (&mut client.actor, &outcome) {
-            actor.hear(&record.request, reply);
+            actor.on_reply(&record.request, reply);
         }
         let number = record.number;
         let origin = record.origin;
@@ -657,7 +657,7 @@ impl World {
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
         let recorded = match &self.system_under_test {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
-            Some(subject) => Some(system_history_outcome(subject, mode, &outcome)),
+            Some(system) => Some(system_history_outcome(system, mode, &outcome)),
         };
         let recorded = recorded.map(|outcome| self.change_log.without_other_workloads(outcome));
         if self.is_traced() {
@@ -666,7 +666,7 @@ impl World {
         self.emit(Kind::OperationEnded { position, outcome: &outcome, is_readable: recorded.is_some() });
         if let Some(outcome) = recorded {
             if let history::Outcome::Done { answers, .. } = &outcome {
-                answers.iter().for_each(|answer| self.outcome.coverage.record_variant(answer));
+                answers.iter().for_each(|reply| self.outcome.coverage.record_variant(reply));
             }
             let range_keys = self.scenario.cluster.store_limits.range_keys;
             let outcome = apply_range_limit(&mut self.history, position, range_keys, outcome);
@@ -674,7 +674,7 @@ impl World {
         }
         self.emit(Kind::WaitEnded { position, is_done });
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
-        // A denial is a valid final outcome for a client whose rights the administrator changes (`is_tenant`). The
+        // A denial is a valid final outcome for a client whose permissions the administrator changes (`is_tenant`). The
         // oracle `permissions` has already checked it.
         let is_denied = matches!(
             outcome,
@@ -684,8 +684,8 @@ impl World {
         self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
-    /// Called when an operation has ended, with any outcome. Schedules the lines of the scenario's plan that are
-    /// triggered by the end of this operation. Also schedules the client's next operation.
+    /// Called when an operation has completed, with any outcome. Schedules the lines of the scenario's plan that wait
+    /// for this operation. Also schedules the client's next operation.
     pub fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
         let now = self.now();
@@ -693,7 +693,7 @@ impl World {
             self.on_recorded_operation_ended(client_id, number);
         }
         for line in self.plan.on_operation_end(client_id, number) {
-            self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
+            self.queue.put(now, Class::Ready, Scheduled::Line { line, triggering_node: None });
         }
         match origin {
             Origin::Plan | Origin::Load | Origin::Probe | Origin::Outside(_) => {}
@@ -726,8 +726,8 @@ impl World {
             self.outcome.counters.count(Counter::OutcomeUnknown);
             if self.is_traced() {
                 let outcome = history::Outcome::Unknown;
-                let why = Some("the client crashed".to_string());
-                self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why });
+                let reason = Some("the client crashed".to_string());
+                self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why: reason });
             }
             self.emit(Kind::WaitEnded { position, is_done: false });
             self.after_operation(client_id, number, origin, false);
@@ -772,7 +772,7 @@ impl World {
 
     /// Called when a client's timer fires. Returns true if the timer must be ignored, because the client's deadline is
     /// not due yet or the client is paused. Reschedules the timer if needed.
-    pub(super) fn client_timer_is_early(&mut self, (client_id, _): (u8, IncarnationNumber)) -> bool {
+    pub(super) fn discard_early_client_timer(&mut self, (client_id, _): (u8, IncarnationNumber)) -> bool {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
         client.timer = None;
@@ -783,15 +783,16 @@ impl World {
         !is_due || self.clients[usize::from(client_id)].paused
     }
 
-    fn count_client_event(&mut self, node_event: &ClientEvent) {
-        match node_event {
+    fn count_client_event(&mut self, event: &ClientEvent) {
+        match event {
             ClientEvent::Retried { .. } => self.outcome.counters.count(Counter::Retries),
             ClientEvent::Moved { redirected: true, .. } => self.outcome.counters.count(Counter::Redirects),
             _ => {}
         }
     }
 
-    /// Gives a number to an operation that is not in the history, and makes its line wait for it.
+    /// Begins an operation that the history does not record, and returns its number. The scenario's line `line` waits
+    /// for the operation.
     pub fn begin_unrecorded(&mut self, line: usize, client: u8, text: &dyn ToString, needs_quorum: bool) -> u32 {
         self.await_operation(Some(line), client);
         self.clients[usize::from(client)].operations_begun += 1;
@@ -801,14 +802,15 @@ impl World {
         number
     }
 
-    /// `why` is the answer, or the reason why there is none.
-    pub fn end_unrecorded(&mut self, client: u8, number: u32, observed: &Observed, why: String) {
+    /// Completes an operation of [`Self::begin_unrecorded`]. `description` is the reply as text, or the reason why
+    /// there is no reply.
+    pub fn end_unrecorded(&mut self, client: u8, number: u32, observed: &Observed, description: String) {
         let outcome = match observed.result {
             Expected::NotDone => history::Outcome::NotDone,
             Expected::Unknown => history::Outcome::Unknown,
             _ => history::Outcome::Done { revision: None, answers: Vec::new() },
         };
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(why) });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(description) });
         self.script.on_operation_ended(client, number, observed);
         self.after_operation(client, number, Origin::Plan, observed.is_ok);
     }

@@ -37,9 +37,9 @@ impl Clock {
     /// Makes the machine's clock jump. Readings stay strictly increasing: after a jump backward each reading is one
     /// nanosecond above the previous one until the machine's clock has caught up. `runtime` treats the system clock in
     /// the same way.
-    pub fn jump(&mut self, now: Time, backward: bool, by: Nanos) {
+    pub fn jump(&mut self, now: Time, backward: bool, distance: Nanos) {
         let local = self.at(now);
-        self.local = if backward { local - by } else { local + by };
+        self.local = if backward { local - distance } else { local + distance };
         self.rate_since = now;
         self.has_jumped = true;
     }
@@ -80,11 +80,11 @@ impl Clock {
             return now;
         }
         let ahead = local.since(self.local).0;
-        let span = match ahead.checked_mul(MILLION) {
+        let duration = match ahead.checked_mul(MILLION) {
             Some(product) => product.div_ceil(self.rate),
             None => saturate((u128::from(ahead) * u128::from(MILLION)).div_ceil(u128::from(self.rate))),
         };
-        (self.rate_since + Nanos(span)).max(now)
+        (self.rate_since + Nanos(duration)).max(now)
     }
 
     /// The local time, without the guarantee that readings increase.
@@ -92,16 +92,16 @@ impl Clock {
         let elapsed = now.since(self.rate_since).0;
         // For the first hours of simulated time 64-bit arithmetic suffices, and it is several times faster than
         // 128-bit.
-        let span = match elapsed.checked_mul(self.rate) {
+        let duration = match elapsed.checked_mul(self.rate) {
             Some(product) => product / MILLION,
             None => saturate(u128::from(elapsed) * u128::from(self.rate) / u128::from(MILLION)),
         };
-        self.local + Nanos(span)
+        self.local + Nanos(duration)
     }
 }
 
-fn saturate(span: u128) -> u64 {
-    u64::try_from(span).unwrap_or(u64::MAX)
+fn saturate(nanos: u128) -> u64 {
+    u64::try_from(nanos).unwrap_or(u64::MAX)
 }
 
 fn rate_from_skew(skew: i64) -> u64 {
@@ -120,9 +120,9 @@ mod tests {
             let mut clock = Clock::new(Time(1_000), Time(77), skew);
             clock.read(Time(1_000));
             for local in [100, 1_000, 123_456_789] {
-                let when = clock.when(Time(1_000), Time(local));
-                assert!(clock.at(when) >= Time(local), "{skew}: too early");
-                assert!(clock.at(Time(when.0 - 1)) < Time(local), "{skew}: too late");
+                let due_at = clock.when(Time(1_000), Time(local));
+                assert!(clock.at(due_at) >= Time(local), "{skew}: too early");
+                assert!(clock.at(Time(due_at.0 - 1)) < Time(local), "{skew}: too late");
             }
         }
     }

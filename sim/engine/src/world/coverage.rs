@@ -1,4 +1,4 @@
-//! Detects the situations listed in [`crate::coverage`]. To *mark* a situation is to record that the run reached it.
+//! Detects the coverage points listed in [`crate::coverage`], and records that the run has reached them.
 
 use super::{World, driver::FIRST_SEGMENT_OP, process::Process};
 use crate::{
@@ -12,10 +12,10 @@ use iosdb_core::{
 };
 
 impl World {
-    /// Marks the situations that a node's trace event reveals. Called before the ghost and the world record the event.
+    /// Records the coverage points that a node's event reveals. Called before the ghost and the world record the event.
     pub(super) fn cover_node_event(&mut self, id: NodeId, node_event: &NodeEvent) {
         match node_event {
-            NodeEvent::Leading { recovered, .. } => self.mark_leader(id, *recovered),
+            NodeEvent::Leading { recovered, .. } => self.cover_new_leader(id, *recovered),
             NodeEvent::Proposed { index, recovered: false, .. } => {
                 let is_window_full = index.0 - self.applied(id).0.min(index.0) >= self.scenario.cluster.window;
                 sometimes!(self.outcome, WindowFull, is_window_full);
@@ -27,9 +27,9 @@ impl World {
                 sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].leading.is_some());
             }
             NodeEvent::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
-            NodeEvent::SteppedDown { why, .. } => self.outcome.coverage.record_variant(why),
-            NodeEvent::Committed { index, how, .. } => {
-                self.outcome.coverage.record_variant(how);
+            NodeEvent::SteppedDown { why: reason, .. } => self.outcome.coverage.record_variant(reason),
+            NodeEvent::Committed { index, how: cause, .. } => {
+                self.outcome.coverage.record_variant(cause);
                 // If everything before this index is executed but the index itself is not, the node has deferred
                 // executing it.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
@@ -44,7 +44,7 @@ impl World {
                 sometimes!(
                     self.outcome,
                     MembersChanged,
-                    node.is_some_and(|it| it.configuration().members() != initial)
+                    node.is_some_and(|node| node.configuration().members() != initial)
                 );
                 let mut statuses = self.processes.iter().filter_map(|process| Some(process.node.as_ref()?.status()));
                 let is_repairing =
@@ -55,7 +55,8 @@ impl World {
         }
     }
 
-    fn mark_leader(&mut self, id: NodeId, last_recovered: Index) {
+    /// Called when a member becomes the leader.
+    fn cover_new_leader(&mut self, id: NodeId, last_recovered: Index) {
         let is_rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
         sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(is_rival));
         let applied = self.applied(id);
@@ -119,7 +120,7 @@ impl World {
             self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
         sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
-            let mark = match (action, action.file()) {
+            let point = match (action, action.file()) {
                 (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => {
                     CoveragePoint::DiesDuringStartup
                 }
@@ -133,7 +134,7 @@ impl World {
                 (DiskAction::Remove { .. }, _) => CoveragePoint::DiesInSegmentRemoval,
                 _ => continue,
             };
-            self.outcome.coverage.insert(mark);
+            self.outcome.coverage.insert(point);
         }
         let others_run = self.processes.iter().any(|process| process.id != id && process.is_running());
         sometimes!(self.outcome, NobodyRuns, !others_run && self.processes.len() > 1);
@@ -165,16 +166,16 @@ impl World {
 
     /// Called when a member sends a message to another member.
     pub(super) fn cover_message(&mut self, message: &PeerMessage) {
-        let marks = &mut self.outcome.coverage;
-        marks.record_variant(message);
+        let coverage = &mut self.outcome.coverage;
+        coverage.record_variant(message);
         match message {
-            PeerMessage::Refused { why, .. } => marks.record_variant(why),
-            PeerMessage::Forwarded { outcome, .. } => marks.record_variant(outcome),
+            PeerMessage::Refused { why: reason, .. } => coverage.record_variant(reason),
+            PeerMessage::Forwarded { outcome, .. } => coverage.record_variant(outcome),
             _ => {}
         }
     }
 
-    /// Called when a node answers a client.
+    /// Called when a node responds to a client.
     pub(super) fn cover_response(&mut self, response: &ClientResponse) {
         self.outcome.coverage.record_variant(response);
         if let ClientResponse::Rejected { rejection, .. } = response {

@@ -1,4 +1,5 @@
-//! The oracle `determinism`. A sweep runs some seeds twice, and so does a file that expects this violation.
+//! The oracle `determinism`, which runs a scenario twice and compares the outcomes. A sweep does that for some of its
+//! seeds. A scenario file that expects this violation is always run twice.
 
 use super::{World, trace_event::TraceEvent};
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
 };
 
 impl World {
-    /// Runs the scenario twice in a new world. So it also shows if a run leaves something behind for the next one.
+    /// Runs the scenario twice in one new world. This also detects state that one run leaves behind for the next.
     pub(super) fn check_determinism(&mut self, scenario: &Scenario) -> Option<Violation> {
         let scenario = &Scenario { expect: Expect::Ok, ..scenario.clone() };
         let mut world =
@@ -20,7 +21,7 @@ impl World {
         Some(violation)
     }
 
-    /// All events of a run as text.
+    /// Runs the scenario, and returns its trace as lines of text.
     pub(crate) fn lines(&mut self, scenario: &Scenario) -> Vec<String> {
         self.listen(scenario, Vec::new(), |lines, time, event| lines.push(format!("{time} {event}"))).0
     }
@@ -45,16 +46,17 @@ pub fn compare(first: &Outcome, second: &Outcome, trace: &mut dyn FnMut() -> Vec
 /// Calls `trace` twice and describes the first event in which the two traces differ. That event hints at the source of
 /// the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
-    let one = trace();
-    let other = trace();
-    let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
-    if common_prefix == one.len() && common_prefix == other.len() {
+    let first = trace();
+    let second = trace();
+    let common_prefix =
+        first.iter().zip(&second).take_while(|(first_line, second_line)| first_line == second_line).count();
+    if common_prefix == first.len() && common_prefix == second.len() {
         return "two traces of the scenario are equal".into();
     }
     let event = |lines: &[String]| {
         lines.get(common_prefix).map_or("nothing more".into(), |line| format!("\"{}\"", line.trim()))
     };
-    format!("event {} is {} in one trace and {} in another", common_prefix + 1, event(&one), event(&other))
+    format!("event {} is {} in one trace and {} in another", common_prefix + 1, event(&first), event(&second))
 }
 
 #[cfg(test)]
@@ -64,8 +66,8 @@ mod tests {
     #[test]
     fn reports_first_event_in_which_traces_differ() {
         let lines = |text: &str| text.split(' ').map(str::to_string).collect::<Vec<_>>();
-        let compared = |one: &str, other: &str| {
-            let mut traces = vec![lines(other), lines(one)];
+        let compared = |first: &str, second: &str| {
+            let mut traces = vec![lines(second), lines(first)];
             first_difference(&mut || traces.pop().expect("two traces"))
         };
         assert_eq!(compared("a b c", "a b c"), "two traces of the scenario are equal");

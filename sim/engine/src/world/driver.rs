@@ -2,8 +2,8 @@
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
-//! (a *turn*) and one for the timer. A timer stays in the queue when the deadline is postponed, so the timer may fire
-//! early. Such a timer is rescheduled and does not count as an event.
+//! and one for the timer. A timer stays in the queue when the deadline is postponed, so the timer may fire early. Such
+//! a timer is rescheduled and does not count as an event.
 
 use super::{
     TriggerPoint, World,
@@ -42,7 +42,7 @@ const BLOCKED_RETRY_INTERVAL: Nanos = Nanos::millis(20);
 impl World {
     /// Processes one item. It counts as an event unless it is stale.
     pub(super) fn process_item(&mut self, item: Scheduled) {
-        if self.is_stale(&item) {
+        if self.discard_if_stale(&item) {
             return;
         }
         self.outcome.events += 1;
@@ -61,7 +61,10 @@ impl World {
             Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => {
                 if self.is_traced() {
-                    self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::EndOfIteration { .. }) });
+                    self.trace(TraceEvent::Woken {
+                        node,
+                        is_end_of_iteration: matches!(item, Scheduled::EndOfIteration { .. }),
+                    });
                 }
                 self.deliver_to_member(node, item);
             }
@@ -72,9 +75,9 @@ impl World {
             Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => {
                 self.deliver_to_member(node.0, item)
             }
-            Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
+            Scheduled::Line { line, triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Fleet { .. } => unreachable!("a fleet has its own loop"),
-            Scheduled::CloneHello { node } => self.greet_as_clone(node),
+            Scheduled::CloneHello { node } => self.send_clone_hello(node),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }
@@ -93,9 +96,9 @@ impl World {
         }
     }
 
-    /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items do
-    /// not count as events.
-    pub(super) fn is_stale(&mut self, item: &Scheduled) -> bool {
+    /// Returns true if an item must be discarded, because it is addressed to an earlier incarnation or is a timer whose
+    /// deadline has moved. Such items do not count as events. A timer that has fired early is scheduled again.
+    pub(super) fn discard_if_stale(&mut self, item: &Scheduled) -> bool {
         let is_current = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
             let process = &world.processes[usize::from(node.0)];
             process.is_running() && process.incarnation == incarnation
@@ -108,18 +111,18 @@ impl World {
             Scheduled::Link { node, peer, up } => !is_current(self, *node) || (*up && !is_current(self, *peer)),
             Scheduled::EndOfIteration { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
-                process.turn = None;
+                process.end_of_iteration = None;
                 process.paused || !matches!(process.deadline, Some((_, Timer::EndOfIteration)))
             }
-            Scheduled::Timer { node } => self.timer_is_early(*node),
-            Scheduled::ClientTimer { client } => self.client_timer_is_early(*client),
+            Scheduled::Timer { node } => self.discard_early_timer(*node),
+            Scheduled::ClientTimer { client } => self.discard_early_client_timer(*client),
             _ => false,
         }
     }
 
     /// Whether a node's timer has fired while the node is paused or has no timer due. If the deadline is still ahead
     /// and the node is not paused, the wake-up is scheduled again.
-    fn timer_is_early(&mut self, node: NodeId) -> bool {
+    fn discard_early_timer(&mut self, node: NodeId) -> bool {
         let now = self.now();
         let process = &mut self.processes[usize::from(node.0)];
         process.timer = None;
@@ -165,7 +168,7 @@ impl World {
                 self.outcome.coverage.record_request(request);
                 self.ghost().on_request(to, connection, request);
                 self.emit(Kind::Requested { id: to, connection, request });
-                Some((request_key(request).subject, None))
+                Some((request_key(request).fields, None))
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 self.emit(Kind::ConnectionClosed { id: to, connection: *connection });
@@ -175,28 +178,29 @@ impl World {
         };
         let Some(input) = item.into_input() else { return };
         match received {
-            Some((subject, from)) => self.receive(to, subject, from, input),
+            Some((fields, from)) => self.receive(to, fields, from, input),
             None => self.step_node(to, input, None),
         }
     }
 
-    /// A `Hello` says which process is at the other end of a connection, so no network can move it to the connection of
-    /// another process. Only a scenario that asks for duplicates of `Hello` does that.
+    /// Whether `item` is a `Hello` of a connection that has been closed. Such a message is dropped: a `Hello`
+    /// identifies the process at the other end of its connection, and no real network can deliver it on the connection
+    /// of another process. The exception is a scenario that explicitly requests duplicates of `Hello`.
     fn is_hello_of_closed_connection(&self, item: &Scheduled) -> bool {
         let &Scheduled::Deliver { from, to, message_id, message: PeerMessage::Hello(_) } = item else { return false };
         let [sender, receiver] = [from, to].map(|id| &self.processes[usize::from(id.0)]);
         let sent_by = sender.incarnation_at(message_id);
         let is_open = receiver.incarnation_at(message_id) == receiver.incarnation
             && (sent_by == sender.incarnation || receiver.links[usize::from(from.0)] == Some(sent_by));
-        let asks_for_it = |it: &Override| {
-            matches!(it, Override::Message { kind: Some(MessageKind::Hello), effect: Delivery::Duplicate(_), .. })
+        let duplicates_hello = |entry: &Override| {
+            matches!(entry, Override::Message { kind: Some(MessageKind::Hello), effect: Delivery::Duplicate(_), .. })
         };
-        !is_open && !self.scenario.overrides.iter().any(asks_for_it)
+        !is_open && !self.scenario.overrides.iter().any(duplicates_hello)
     }
 
     /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.
-    fn receive(&mut self, to: NodeId, subject: MessageFields, peer: Option<NodeId>, input: Input) {
-        let MessageFields { kind, view, index } = subject;
+    fn receive(&mut self, to: NodeId, fields: MessageFields, peer: Option<NodeId>, input: Input) {
+        let MessageFields { kind, view, index } = fields;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
             self.cover_late_message(to, view, index);
         }
@@ -245,7 +249,8 @@ impl World {
         self.ghost().on_input(now, local_time, id, &input);
         self.emit(Kind::StepBegins { id, local_time, input: &input });
         let node = self.processes[usize::from(id.0)].node.as_mut().expect("the member is running");
-        // Without `wall_clocks`, the time of a restored cluster stands still, and its members compare no clocks.
+        // Without `wall_clocks`, the time of day in a restored cluster is constant, and the outputs of this input are
+        // discarded so that members do not compare their clocks.
         let unix_ns = match node.origin() {
             Origin::Empty => wall_clock.or(time_of_day),
             Origin::Waiting { .. } => time_of_day,
@@ -317,7 +322,7 @@ impl World {
                 self.run_plan_line(line, Some(event.node));
             } else {
                 let at = self.now() + trigger.delay;
-                self.queue.put(at, Class::Ready, Scheduled::Line { line, it: Some(event.node) });
+                self.queue.put(at, Class::Ready, Scheduled::Line { line, triggering_node: Some(event.node) });
             }
         }
         self.is_alive(event.node, incarnation)
@@ -383,7 +388,7 @@ impl World {
         let MessageFields { kind, view, index } = MessageFields::of(&message);
         let output_event = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
         let Some(message) = self.round_trip(message) else { return false };
-        let key = MessageKey { subject: MessageFields { kind, view, index }, number: distinguishing_number(&message) };
+        let key = MessageKey { fields: MessageFields { kind, view, index }, number: distinguishing_number(&message) };
         let mut next = to.next();
         let mut message = Some(message);
         while let Some(peer) = next {
@@ -424,15 +429,15 @@ impl World {
         let arrives_at = arrivals.iter().next();
         let is_link_full = arrivals.full;
         self.emit(Kind::Routed { from, to, message: &message, arrives_at, is_link_full });
-        let subject = key.subject;
+        let fields = key.fields;
         let message_id = self.next_message_id();
         if self.is_traced() {
-            self.trace_sent(message_id, (from.0, to.0), subject, arrivals, message.to_string());
+            self.trace_sent(message_id, (from.0, to.0), fields, arrivals, message.to_string());
         }
-        if self.transit.echoes.contains_key(&(subject.kind, to)) {
-            self.echo((from, to), subject.kind, message_id, &message);
+        if self.transit.echoes.contains_key(&(fields.kind, to)) {
+            self.echo((from, to), fields.kind, message_id, &message);
         }
-        if let Some(bits) = arrivals.damage {
+        if let Some(bits) = arrivals.corruption {
             self.network.arrived(from.0, to.0);
             self.check_corrupted_frame(&message, bits);
             let at = arrivals.iter().next().expect("a damaged message arrives exactly once");
@@ -474,9 +479,9 @@ impl World {
         connection: ConnectionId,
         response: ClientResponse,
     ) -> bool {
-        let subject = MessageFields { kind: MessageKind::Response, view: None, index: None };
+        let fields = MessageFields { kind: MessageKind::Response, view: None, index: None };
         let send_event =
-            ProtocolEvent { kind: EventKind::Sends(subject.kind), node: id, view: None, index: None, peer: None };
+            ProtocolEvent { kind: EventKind::Sends(fields.kind), node: id, view: None, index: None, peer: None };
         if !self.trigger(&send_event, true) {
             return false;
         }
@@ -500,16 +505,16 @@ impl World {
             .filter(|sim_connection| sim_connection.node == (id, incarnation) && !sim_connection.is_closed);
         if let Some(sim_connection) = sim_connection {
             let client = self.scenario.cluster.nodes + sim_connection.client.0;
-            let key = MessageKey { subject, number: connection.0 };
+            let key = MessageKey { fields, number: connection.0 };
             let leaves_at = self.departure_time((id.0, client), || response_bytes(&response));
             let arrivals = self.send_on_link(leaves_at, (id.0, client), key);
             let message_id = self.next_message_id();
             if self.is_traced() {
-                self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
+                self.trace_sent(message_id, (id.0, client), fields, arrivals, response.to_string());
             }
             // A stream never duplicates messages, so there is at most one arrival.
             if let Some(time) = arrivals.iter().next() {
-                let item = match arrivals.damage {
+                let item = match arrivals.corruption {
                     Some(bits) => {
                         self.check_corrupted_frame(&response, bits);
                         Scheduled::Unreadable { connection, by_client: true }
@@ -534,7 +539,7 @@ impl World {
         latency = self.scenario.sites.sync(id).unwrap_or(latency);
         if let DiskAction::Read { file, offset, length, from_device: true } = action {
             self.processes[usize::from(id.0)].device_reads.push((op, file, offset, length));
-            // A read needs no sync.
+            // A read needs no sync, so it takes a quarter of the latency of a write.
             return self
                 .schedule_after(Some(Nanos(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
         }
@@ -570,8 +575,8 @@ impl World {
         effect_of(&self.scenario.overrides[position])
     }
 
-    /// Ends a disk operation. If the operation succeeds, its writes are durable even if the node dies before it learns
-    /// the result.
+    /// Completes a disk operation. If the operation succeeds, its writes are durable even if the node dies before it
+    /// learns the result.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         if !self.scenario.disk.has_syncs {
             self.skip_syncs(id);
@@ -651,14 +656,14 @@ impl World {
         let injected = Injected {
             disk_error: restart_after_disk_error.is_some(),
             rollback: self.is_rolled_back(id),
-            miscount: self.leads_after_miscount(id),
+            wrong_state_hashes: self.leads_after_miscount(id),
             old_binary: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_FEATURE_LEVEL
                 && self.may_old_binary_be_rejected(),
         };
         if injected.old_binary {
             self.processes[usize::from(id.0)].has_old_binary = Some(false);
         }
-        if !self.passes(Kind::Fenced { id, fault, injected }) && !self.scenario.cluster.is_unsafe {
+        if !self.emit_and_check(Kind::Fenced { id, fault, injected }) && !self.scenario.cluster.is_unsafe {
             return;
         }
         match fault {
@@ -681,8 +686,9 @@ impl World {
         process.deadline = process.node.as_ref().and_then(|node| node.deadline());
         let Some((deadline, timer)) = process.deadline else { return };
         if timer == Timer::EndOfIteration {
-            if process.turn.is_none() {
-                process.turn = Some(self.queue.put(now, Class::EndOfIteration, Scheduled::EndOfIteration { node: id }));
+            if process.end_of_iteration.is_none() {
+                process.end_of_iteration =
+                    Some(self.queue.put(now, Class::EndOfIteration, Scheduled::EndOfIteration { node: id }));
             }
             return;
         }
@@ -695,7 +701,8 @@ impl World {
         process.timer = Some((self.queue.put(at, Class::Ready, Scheduled::Timer { node: id }), at));
     }
 
-    /// Processes a trace event of a node: counts it, checks it, and triggers the lines that wait for it.
+    /// Processes an event that a node reports: counts it, checks it, and triggers the lines that wait for it. Returns
+    /// false if the node has stopped.
     fn emit_event(&mut self, id: NodeId, node_event: &NodeEvent) -> bool {
         let now = self.now();
         let event = EventKind::of_node_event(node_event).map(|(kind, view, index)| ProtocolEvent {
@@ -778,5 +785,5 @@ pub(super) fn request_key(request: &ClientRequest) -> MessageKey {
         RequestKey::Write(_, sequence) => sequence.0,
         RequestKey::Tag(tag) => tag << 1 | 1 << 63,
     };
-    MessageKey { subject: MessageFields { kind: MessageKind::Request, view: None, index: None }, number }
+    MessageKey { fields: MessageFields { kind: MessageKind::Request, view: None, index: None }, number }
 }

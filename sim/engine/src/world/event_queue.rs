@@ -140,12 +140,12 @@ mod tests {
     #[test]
     fn items_are_ordered_by_time_class_and_insertion() {
         let mut queue = EventQueue::default();
-        queue.put(Time(5), Class::EndOfIteration, "turn");
+        queue.put(Time(5), Class::EndOfIteration, "end of iteration");
         queue.put(Time(5), Class::Ready, "first");
         queue.put(Time(9), Class::Ready, "late");
         queue.put(Time(5), Class::Ready, "second");
         let taken: Vec<_> = std::iter::from_fn(|| queue.take(Time(5))).collect();
-        assert_eq!(taken, ["first", "second", "turn"]);
+        assert_eq!(taken, ["first", "second", "end of iteration"]);
         assert_eq!((queue.now(), queue.slots.len()), (Time(5), 1));
         assert_eq!(queue.take(Time::NEVER), Some("late"));
     }
@@ -153,10 +153,10 @@ mod tests {
     #[test]
     fn cancelled_item_is_skipped_and_its_handle_stays_invalid() {
         let mut queue = EventQueue::default();
-        let gone = queue.put(Time(1), Class::Ready, "gone");
-        assert_eq!(queue.cancel(gone), Some("gone"));
+        let cancelled = queue.put(Time(1), Class::Ready, "gone");
+        assert_eq!(queue.cancel(cancelled), Some("gone"));
         queue.put(Time(2), Class::Ready, "kept");
-        assert_eq!(queue.cancel(gone), None, "the slot belongs to another item by now");
+        assert_eq!(queue.cancel(cancelled), None, "the slot belongs to another item by now");
         assert_eq!(queue.take(Time::NEVER), Some("kept"));
         assert_eq!((queue.take(Time::NEVER), queue.slots.is_empty()), (None, true));
     }

@@ -18,30 +18,32 @@ use iosdb_checker::history::History;
 use iosdb_core::{ConnectionId, Nanos, NodeId, ReadDisk, Sequence, SessionId, Time, client::Client};
 
 impl World {
+    /// Passes an event to the oracles, and reports a violation if they find one.
     #[inline]
     pub fn emit(&mut self, kind: Kind<'_>) {
-        self.passes(kind);
+        self.emit_and_check(kind);
     }
 
-    /// Emits an event. Returns false if it is a violation.
-    pub fn passes(&mut self, kind: Kind<'_>) -> bool {
-        self.judge(kind, |oracles, states, event| oracles.observe(event, states))
+    /// Like [`World::emit`], but returns false if the event is a violation.
+    pub fn emit_and_check(&mut self, kind: Kind<'_>) -> bool {
+        self.run_oracles(kind, |oracles, states, event| oracles.observe(event, states))
     }
 
-    /// Lets the oracles in the state of a workload check something that only they understand. Returns false if it is a
+    /// Runs a check that is specific to one workload, on the state of that workload. Returns false if the check finds a
     /// violation.
     pub fn check<S: WorkloadState>(&mut self, check: impl FnOnce(&mut S, &Event<'_>) -> Verdict) -> bool {
-        self.judge(Kind::Workload, |oracles, states, event| {
+        self.run_oracles(Kind::Workload, |oracles, states, event| {
             check(find_state(states), &Event { earlier: oracles.as_earlier(), ..*event })
         })
     }
 
-    /// Calls `judge` with an event of this kind, and reports the violation that it returns, if any.
+    /// Calls `run` with an event of this kind, and reports the violation that it returns, if any. Returns false if
+    /// there is a violation.
     #[inline(always)]
-    fn judge(
+    fn run_oracles(
         &mut self,
         kind: Kind<'_>,
-        judge: impl FnOnce(&mut Oracles, &mut [Box<dyn WorkloadState>], &Event<'_>) -> Verdict,
+        run: impl FnOnce(&mut Oracles, &mut [Box<dyn WorkloadState>], &Event<'_>) -> Verdict,
     ) -> bool {
         if self.scenario.is_lifecycle {
             return true;
@@ -52,13 +54,15 @@ impl World {
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
         let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
         let event = Event { kind, now, is_safety_phase, scenario, cluster, ghost, earlier: Earlier::default(), tally };
-        let Err(violation) = judge(&mut self.oracles, &mut self.workloads.states, &event) else { return true };
+        let Err(violation) = run(&mut self.oracles, &mut self.workloads.states, &event) else { return true };
         self.report_violation(violation.oracle, violation.text);
         false
     }
 
+    /// Whether a fault is currently affecting any member, client or link. Limits on bandwidth and on disk throughput do
+    /// not count.
     fn has_lasting_fault(&self) -> bool {
-        let ends = 0..self.scenario.cluster.nodes + self.scenario.cluster.clients;
+        let endpoints = 0..self.scenario.cluster.nodes + self.scenario.cluster.clients;
         let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
         let is_faulty = |process: &Process| {
             let impairment = Impairment { bandwidth: 0, throughput: 0, ..process.impairment };
@@ -69,21 +73,23 @@ impl World {
         };
         self.processes.iter().any(is_faulty)
             || self.clients.iter().any(|client| client.paused || client.close_deadline.is_some())
-            || ends.clone().any(|from| ends.clone().any(|to| is_cut(from, to)))
+            || endpoints.clone().any(|from| endpoints.clone().any(|to| is_cut(from, to)))
     }
 
-    fn report_rest_if_due(&mut self) {
+    /// Shortly before each burst of the workload, tells the oracles that the members have been idle, so that they can
+    /// check for leaks.
+    fn report_idle_members_if_due(&mut self) {
         let workload = &self.scenario.workload;
         let next_burst = Time((workload.burst + workload.quiet).0 * (self.pending_checks.quiet_periods + 1));
         if workload.has_bursts() && self.now() + self.timeouts(1) >= next_burst {
             self.pending_checks.quiet_periods += 1;
             for id in self.scenario.cluster.members() {
-                self.emit(Kind::Rested { id, gateway: &self.gateway_sizes(id) });
+                self.emit(Kind::QuietPeriodEnds { id, gateway: &self.gateway_sizes(id) });
             }
         }
     }
 
-    /// Lets the oracles of progress look at the cluster.
+    /// Lets the oracles that check progress sample the cluster, if a sample is due.
     #[inline]
     pub(super) fn sample_if_due(&mut self) {
         let now = self.now();
@@ -92,7 +98,7 @@ impl World {
             self.notify(WorldEvent::Sampled);
             self.rebuild_without_lost_zone();
             self.advance_calm(now);
-            self.report_rest_if_due();
+            self.report_idle_members_if_due();
         }
         if self.oracles.overload.is_sample_due(now) && self.phase == Phase::Safety {
             self.emit(Kind::LoadSample { has_fault: self.has_lasting_fault() });
@@ -159,9 +165,9 @@ impl ClusterView for Parts<'_> {
         Box::new(&self.process(id).disk)
     }
 
-    fn is_cut(&self, one: u8, other: u8) -> bool {
+    fn is_cut(&self, first: u8, second: u8) -> bool {
         let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
-        is_cut(one, other) || is_cut(other, one)
+        is_cut(first, second) || is_cut(second, first)
     }
 
     fn client(&self, client: u8) -> &Client {
@@ -198,9 +204,11 @@ impl ClusterView for Parts<'_> {
     }
 
     fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord> {
-        let position = self.records.iter().rposition(|it| it.origin == Origin::Load && it.key == Some(key))?;
+        let position =
+            self.records.iter().rposition(|record| record.origin == Origin::Load && record.key == Some(key))?;
         let record = &self.records[position];
-        // An etcd client hangs up at random, which is not the cluster's fault. Its gateway goes on waiting.
+        // An etcd client closes its connection at random, which is not the cluster's fault. Its gateway keeps waiting
+        // for the write, so the write still counts as pending.
         let is_at_gateway = record.client < self.scenario.workload.etcd.clients
             && self.now < Time(self.history.operations()[position].began.time) + GATEWAY_REQUEST_TIMEOUT;
         (is_at_gateway || self.clients[usize::from(record.client)].pending.contains(&position)).then_some(record)

@@ -1,7 +1,7 @@
-//! Messages encoded as bytes, and the handling of damaged frames.
+//! Messages encoded as bytes, and the handling of corrupted frames.
 //!
 //! Most runs deliver messages as Rust values, without encoding them. In runs that do encode messages, each message must
-//! decode to the value that was encoded. A damaged frame must never decode. The receiver of such a frame cannot tell
+//! decode to the value that was encoded. A corrupted frame must never decode. The receiver of such a frame cannot tell
 //! where the next frame begins, so the receiver closes the connection, and both ends start over.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
@@ -39,8 +39,8 @@ impl World {
         }
     }
 
-    /// Damages an encoded copy of this message and checks that the copy does not decode. The random `bits` select the
-    /// damage.
+    /// Corrupts an encoded copy of this message and checks that the copy does not decode. The random `bits` select the
+    /// corruption.
     pub(super) fn check_corrupted_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
         self.outcome.counters.count(Counter::FramesDamaged);
         let encoder = self.transit.encoder.get_or_insert_default();
@@ -75,7 +75,7 @@ impl World {
     }
 }
 
-/// Decodes a frame. One in four arrives as from a socket, in pieces of a length that the random `bits` select.
+/// Decodes a frame. One frame in four is read as from a socket, in chunks of a length that the random `bits` select.
 fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
     if !bits.is_multiple_of(4) {
         return wire::decode_frame(&frame.to_vec().into());
@@ -83,9 +83,9 @@ fn read_in_chunks<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
     let mut reader = FrameReader::default();
     let mut payloads = SmallPayloads::default();
     let mut message = None;
-    for mut piece in frame.chunks(1 + (bits >> 8) as usize % (frame.len() * 5 / 4)) {
-        while !piece.is_empty() {
-            message = reader.read(&mut piece, &mut payloads)?;
+    for mut chunk in frame.chunks(1 + (bits >> 8) as usize % (frame.len() * 5 / 4)) {
+        while !chunk.is_empty() {
+            message = reader.read(&mut chunk, &mut payloads)?;
         }
     }
     message.ok_or(FrameError::Truncated)

@@ -37,7 +37,10 @@ impl World {
     /// The running members that do not lead. There are none without a leader.
     pub(super) fn followers(&self) -> impl Iterator<Item = NodeId> {
         let has_leader = self.processes.iter().any(|process| process.leading.is_some());
-        self.processes.iter().filter(move |it| has_leader && it.is_running() && it.leading.is_none()).map(|it| it.id)
+        self.processes
+            .iter()
+            .filter(move |process| has_leader && process.is_running() && process.leading.is_none())
+            .map(|process| process.id)
     }
 
     /// Schedules an item after a delay. `None` means never.
@@ -57,6 +60,8 @@ impl World {
         }
     }
 
+    /// Crashes a member, and schedules its restart unless `restart_after` is `None`. Returns false if the member is
+    /// down already.
     pub(super) fn crash(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) -> bool {
         if !self.processes[usize::from(id.0)].is_running() {
             return false;
@@ -82,7 +87,7 @@ impl World {
         }
     }
 
-    /// Ends the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
+    /// Terminates the node's process and keeps its disk. Peers and clients are notified, unless the machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Nanos>) {
         self.cover_death(id);
         self.notify(WorldEvent::MemberStops { id, is_power_loss });
@@ -102,7 +107,9 @@ impl World {
         process.restart_after_disk_error = None;
         process.restart_after_stop = None;
         process.is_powered_off = is_power_loss;
-        for handle in [process.turn.take(), process.timer.take().map(|(handle, _)| handle)].into_iter().flatten() {
+        for handle in
+            [process.end_of_iteration.take(), process.timer.take().map(|(handle, _)| handle)].into_iter().flatten()
+        {
             self.queue.cancel(handle);
         }
         if is_power_loss {
@@ -153,7 +160,7 @@ impl World {
             self.describe(id, || FaultText {
                 label: "disk forgets",
                 trace: "disk loses all falsely synced writes".into(),
-                story: format!("{id} loses all that its disk has not really synced, and cannot notice that."),
+                explanation: format!("{id} loses all that its disk has not really synced, and cannot notice that."),
             });
         }
         let counters = &mut self.outcome.counters;
@@ -233,9 +240,8 @@ impl World {
         true
     }
 
-    /// Opens a node. In a scenario with upgrades, the node may run an older program version, chosen at random. If the
-    /// data directory needs a newer version, the simulated operator installs that version. Returns the node and the
-    /// result of recovery.
+    /// Opens a node. In a scenario with upgrades, the node may run an older binary, chosen at random. If the data
+    /// directory needs a newer binary, the simulated operator installs it. Returns the node and the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let is_random = self.scenario.cluster.upgrades;
         let is_healed = self.is_healed(id);
@@ -264,7 +270,7 @@ impl World {
                 .as_ref()
                 .filter(|_| process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL)
                 .unwrap_or(&service);
-            let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
+            let mut keep_recovered = |result: &Recovered| recovered = Some(result.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::FeatureLevel(level)) => process.level = level,
                 Ok(node)

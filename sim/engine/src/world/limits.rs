@@ -29,8 +29,8 @@ impl World {
         self.system_under_test.as_ref().map_or_else(|| AnyService::Store(store()), |system| system.service.clone())
     }
 
-    /// The capacity with which a member starts. It varies the limits that the scenario has lowered. A new disk gets the
-    /// largest quota, because liveness may depend on its promotion.
+    /// The capacity with which a member starts: the scenario's limits, raised by a random 0 to 4 quarters. A member
+    /// with a new disk gets the largest quota, because liveness may depend on its promotion.
     pub(super) fn generate_capacity(&mut self, id: NodeId) -> Capacity {
         let cluster = &self.scenario.cluster;
         let process = &self.processes[usize::from(id.0)];
@@ -80,7 +80,7 @@ impl World {
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };
         let has_capacity =
             payload.len() < cluster.options.limits.watch_response_bytes.min(cluster.watch_credit as usize);
-        // A response that goes backwards is a matter for the watch oracle.
+        // The subtraction saturates, because a response that goes backwards is reported by the watch oracle.
         let has_reached_scan_limit = next.0.saturating_sub(from.0) >= cluster.store_limits.scanned_changes as u64;
         if has_capacity && has_reached_scan_limit && *next <= node.service().revision() {
             self.outcome.coverage.record_limit("scanned_changes");

@@ -13,12 +13,12 @@
 //! simulated time (by the scenario), in messages (by an oracle) and in events ([`World::events_max`]).
 //!
 //! The second part requires the following:
-//! - Every operation that began before this part has ended.
+//! - Every operation that began before this part has completed.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - The archive, if there is one, catches up.
-//! - Every claim (a client's attempt to get the lock) ends, and the claim's key is deleted.
+//! - Every lock request completes, and its key is deleted.
 //! - All stable members have executed everything that any of them had executed when the last client finished. The goal
-//!   is fixed at that moment, because keep-alives add new entries all the time, and slower members would never catch up
+//!   is fixed at that time, because keep-alives add new entries all the time, and slower members would never catch up
 //!   with a moving goal. This requirement is waived if the leader is not a stable member, because such a leader may be
 //!   cut off from some stable members forever. It is also waived if a log has filled up, because the traffic of clients
 //!   may then force a new snapshot before any snapshot transfer can finish.
@@ -49,7 +49,7 @@ const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries a failed operation of this phase.
 const RETRY_DELAY: Nanos = Nanos::millis(20);
 
-/// How far the liveness phase has got.
+/// The progress of the liveness phase.
 #[derive(Default)]
 pub struct LivenessState {
     /// Healed nodes, into which no more faults are injected.
@@ -90,13 +90,16 @@ impl World {
         }
     }
 
+    /// Begins the liveness phase by ending the faults of the stable members.
     fn heal(&mut self) {
         self.budget.end_suspensions();
         self.cover_healing();
         self.emit(Kind::WorkBegan(&self.progress()));
         self.plan.clear();
-        // A member with a flipped bit may stop at any time, which would be a fault after the healing.
-        let flipped: NodeSet = self.processes.iter().filter(|it| it.has_flipped_bit).map(|it| it.id).collect();
+        // Restart the members with a flipped bit. They could otherwise halt at any time, which would be a fault after
+        // the healing.
+        let flipped: NodeSet =
+            self.processes.iter().filter(|process| process.has_flipped_bit).map(|process| process.id).collect();
         flipped.iter().for_each(|id| _ = self.crash(id, false, None));
         // All throttles end. Otherwise a leader that is not stable could limit throughput forever through a throttled
         // link.
@@ -173,8 +176,8 @@ impl World {
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
             if process.is_running() && process.level < iosdb_core::SYNTHETIC_FEATURE_LEVEL {
-                // Finish the upgrade by restarting the node with the newest program. Other members might already have
-                // raised the cluster's level beyond what the old program supports.
+                // Finish the upgrade by restarting the node with the newest binary. Other members might already have
+                // raised the cluster's feature level beyond what the old binary supports.
                 self.stop(id, false, None);
             }
             if self.processes[usize::from(id.0)].is_running() {
@@ -206,21 +209,21 @@ impl World {
 
     /// Submits a client's next operation of the liveness phase: first a write, then a read of the written key.
     pub(super) fn begin_final_operation(&mut self, client_id: u8) {
-        if let Some(subject) = self.system_under_test.clone() {
-            return self.submit_request(&subject, client_id, Origin::Liveness);
+        if let Some(system) = self.system_under_test.clone() {
+            return self.submit_request(&system, client_id, Origin::Liveness);
         }
         let key = format!("fresh{client_id}").into_bytes();
         let is_first = self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS;
-        let verb = if is_first && !self.scenario.may_reject_puts() {
+        let command = if is_first && !self.scenario.may_reject_puts() {
             let value = format!("fresh{}", self.clients[usize::from(client_id)].operations_begun).into_bytes();
             StoreCommand::Put(key, value)
         } else {
             StoreCommand::Get(key)
         };
-        self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Liveness);
+        self.submit_operation(client_id, Operation::by_leader(vec![command]), Origin::Liveness);
     }
 
-    /// Schedules the next operation, or a retry, after an operation of the liveness phase has ended.
+    /// Schedules the next operation, or a retry, after an operation of the liveness phase has completed.
     pub(super) fn final_operation_ended(&mut self, client_id: u8, has_succeeded: bool) {
         let client = &mut self.clients[usize::from(client_id)];
         client.final_operations_left -= u8::from(has_succeeded);
@@ -231,20 +234,22 @@ impl World {
         self.observe_failover_writes();
     }
 
-    /// Whether all work that the liveness phase requires is done.
-    pub(super) fn is_liveness_phase_done(&mut self) -> bool {
+    /// Returns whether all work that the liveness phase requires is done. As side effects, it fixes the index up to
+    /// which members must catch up, and silences the clients.
+    pub(super) fn poll_liveness_phase(&mut self) -> bool {
         // Called after every event, so the cheap conditions come first.
         let clients_done =
             self.clients.iter().all(|client| client.final_operations_left == 0 && client.pending.is_empty());
         clients_done
             && !self.workloads.iter().any(|workload| workload.is_sending(self))
-            && self.has_caught_up()
+            && self.poll_catch_up()
             && self.are_workloads_done()
-            && self.has_converged()
+            && self.poll_convergence()
     }
 
-    /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
-    /// is no longer checked: silent clients accept no events, and a late copy of a request may still change the store.
+    /// Whether all watches have received their events, and all lock requests have completed. Once clients have fallen
+    /// silent, this is no longer checked: silent clients accept no events, and a late copy of a request may still
+    /// change the store.
     fn are_workloads_done(&self) -> bool {
         self.liveness.settles_at.is_some() || self.unfinished_work().next().is_none()
     }
@@ -256,7 +261,7 @@ impl World {
 
     /// Whether all stable members have the same commit index and the same applied index. Checked some time after the
     /// clients' last message.
-    fn has_converged(&mut self) -> bool {
+    fn poll_convergence(&mut self) -> bool {
         let now = self.now();
         let settles_at = match self.liveness.settles_at {
             Some(settles_at) => settles_at,
@@ -278,7 +283,7 @@ impl World {
         settles_at
     }
 
-    fn has_caught_up(&mut self) -> bool {
+    fn poll_catch_up(&mut self) -> bool {
         let furthest = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
         let catch_up_index = *self.liveness.catch_up_index.get_or_insert(furthest);
         self.liveness.has_forced_snapshot
@@ -286,8 +291,8 @@ impl World {
             || self.stable_applied_indexes().all(|index| index >= catch_up_index)
     }
 
-    /// Sets `has_forced_snapshot` if `note` says that a member begins a new snapshot while its log is full. The new
-    /// snapshot replaces the old one, so a transfer of the old snapshot has to start over.
+    /// Sets `has_forced_snapshot` if `node_event` says that a member begins a new snapshot while its log is full. The
+    /// new snapshot replaces the old one, so a transfer of the old snapshot has to start over.
     #[inline]
     pub(super) fn observe_full_log(&mut self, id: NodeId, node_event: &NodeEvent) {
         if let (NodeEvent::SnapshotBegun { .. }, Phase::Liveness(_)) = (node_event, self.phase)

@@ -1,11 +1,11 @@
-//! The local options of each member. Operators are told that members may differ in them, and may change them at a
-//! restart.
+//! Varies the local options of each member, because the documentation tells operators that these options may differ
+//! between members and may change at a restart.
 
 use super::World;
 use crate::{choice::Stream, scenario::GatewayLimits};
 use iosdb_core::{NodeConfig, NodeId, Options};
 
-/// Gives each field the value of `$other` if its own coin says so.
+/// For each listed field, flips one of `$coins` to decide whether to copy the field from `$other` to `$target`.
 macro_rules! mix {
     ($coins:ident, $target:ident, $other:ident: $($($field:ident).+),*) => {$(
         if $coins.next() == Some(true) {
@@ -15,16 +15,18 @@ macro_rules! mix {
 }
 
 impl World {
-    /// The configuration of the member's current process. With `varied`, each option has either the scenario's value or
-    /// the shipped one. Timeouts and `seal` stay equal, because the bounds and the fault budget depend on them.
+    /// The configuration of the member's current process. In a scenario with `varied`, each option has either the
+    /// scenario's value or the default. Timeouts and `seal` are the same on all members, because the oracles' time
+    /// bounds and the fault budget depend on them.
     pub(super) fn config_of(&self, id: NodeId) -> NodeConfig {
         let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
         let options = &mut config.options;
-        let shipped = Options::default();
+        let defaults = Options::default();
         let mut coins = self.coins(id, 0);
-        // As in `iosdb-embed`.
+        // `iosdb-embed` enables this check for an embedded service too.
         options.check_replay |= self.system_under_test.is_some();
-        // The scenario's values are the bounds that the oracles know, and the sizes that a run can afford.
+        // These options vary only near the scenario's values, because the oracles' bounds rely on those values, and
+        // because the defaults would make a run too expensive.
         let nearby = Options {
             max_batch: options.max_batch.min(2).max(options.max_batch / 2),
             snapshot_interval: options.snapshot_interval + options.snapshot_interval / 2,
@@ -32,7 +34,7 @@ impl World {
             ..options.clone()
         };
         mix!(coins, options, nearby: max_batch, snapshot_interval, snapshot_block);
-        mix!(coins, options, shipped: batch_interval, explicit_commit, thrifty, delegate, participant, queue_max,
+        mix!(coins, options, defaults: batch_interval, explicit_commit, thrifty, delegate, participant, queue_max,
             reads_max, snapshot_growth, length, length_bytes, limits.fetch_entries, limits.fetch_bytes,
             limits.promise_entries, limits.promise_bytes, limits.omitted_bytes, limits.resend_proposals,
             limits.log_gap_entries, limits.withheld_effects, limits.disk_backlog_bytes, limits.compact_entries,
@@ -42,16 +44,17 @@ impl World {
         config
     }
 
-    /// The same for the member's gateway.
+    /// Like [`World::config_of`], but for the limits of the member's gateway.
     pub fn gateway_limits_of(&self, id: NodeId) -> GatewayLimits {
         let mut limits = self.scenario.cluster.gateway_limits;
-        let shipped = GatewayLimits::default();
+        let defaults = GatewayLimits::default();
         let mut coins = self.coins(id, 1);
-        mix!(coins, limits, shipped: unread_bytes_max, watch_credit_bytes, fragment_bytes, refresh_batch_max,
+        mix!(coins, limits, defaults: unread_bytes_max, watch_credit_bytes, fragment_bytes, refresh_batch_max,
             ended_watches_max, work_per_turn, output_bytes_max, calls_max, inbox_bytes_max, reply_bytes_max);
         limits
     }
 
+    /// Coin flips for the member's current process. They are all false unless the scenario has `varied`.
     fn coins(&self, id: NodeId, purpose: u64) -> impl Iterator<Item = bool> + use<> {
         let key = [id.0.into(), self.processes[usize::from(id.0)].incarnation.into(), purpose];
         let bits = if self.scenario.cluster.is_varied { self.choose.u64(Stream::Options, &key) } else { 0 };

@@ -1,4 +1,4 @@
-//! Who the simulated clients are, in a run with user accounts.
+//! The identities of the simulated clients in a run with user accounts.
 //!
 //! The first client and the simulated operator act as the user `root`. Every other client is a *tenant*, which logs in
 //! as one of two users. In a real server, the driver handles logins over the native protocol (as opposed to etcd's).
@@ -8,7 +8,7 @@ use super::World;
 use crate::{
     choice::Stream,
     oracles::{
-        callers::{anonymous_caller, caller_of, certified, user_of},
+        callers::{anonymous_caller, caller_of, certified_caller, user_of},
         view::OPERATOR,
     },
 };
@@ -41,7 +41,7 @@ impl World {
         let Input::Client { connection, request } = input else { return };
         request.caller = match (self.scenario.workload.users, &request.body) {
             (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
-            (true, _) if *connection == OPERATOR => certified(0),
+            (true, _) if *connection == OPERATOR => certified_caller(0),
             (true, _) if !connection.is_local() => self.log_in(*connection),
             _ => return,
         };
@@ -55,8 +55,8 @@ impl World {
         let anonymous_caller = anonymous_caller(client_id);
         let user = self.oracles.model.model.state().users.users.get(name);
         let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
-            _ if client_id == 0 => certified(client_id),
-            (0..5, _) => certified(client_id),
+            _ if client_id == 0 => certified_caller(client_id),
+            (0..5, _) => certified_caller(client_id),
             (5, _) => anonymous_caller,
             (6, _) | (_, None) => anonymous_caller.rejected(),
             (_, Some(user)) => anonymous_caller.logged_in(name, user.version).expect("the name is valid"),

@@ -33,7 +33,7 @@ pub enum DiskVersion {
     /// The latest state.
     #[default]
     Current,
-    /// A copy from the latest incarnation. The peers reject it only if they have witnessed a vote that it lacks.
+    /// A copy from the latest incarnation. The peers reject it only if they have seen a vote that it lacks.
     RolledBack,
     /// An old copy that the peers have not rejected yet, but will reject when they hear from the member.
     OldCopy,
@@ -56,7 +56,7 @@ impl World {
         self.describe(id, || FaultText {
             label: "disk lies",
             trace: "disk begins to lie about its syncs".into(),
-            story: format!("{id}'s disk starts to report syncs that it does not perform."),
+            explanation: format!("{id}'s disk starts to report syncs that it does not perform."),
         });
         true
     }
@@ -67,10 +67,14 @@ impl World {
         self.ghost().save_rollback_point(id);
     }
 
-    /// For `disk sync=off`: nothing becomes durable after the member's start and its first promise. Those reach the
-    /// disk, as if the operating system had flushed its cache then, so that the member can return.
+    /// Implements `disk sync=off`: nothing becomes durable after the member's start and its first promise. Those two do
+    /// reach the disk, as if the operating system had flushed its cache at that point, so that the member can rejoin
+    /// after a power loss.
     pub(super) fn skip_syncs(&mut self, id: NodeId) {
-        if self.incarnation_for_rollback(id).is_some_and(|it| self.ghost().is_incarnation_durable(id, it)) {
+        if self
+            .incarnation_for_rollback(id)
+            .is_some_and(|incarnation| self.ghost().is_incarnation_durable(id, incarnation))
+        {
             self.begin_lie(id);
         }
     }
@@ -106,7 +110,7 @@ impl World {
         self.describe(id, || FaultText {
             label: "disk copied",
             trace: "disk is copied".into(),
-            story: format!("A copy of {id}'s data directory is taken."),
+            explanation: format!("A copy of {id}'s data directory is taken."),
         });
         true
     }
@@ -164,7 +168,7 @@ impl World {
         self.describe(id, || FaultText {
             label: "old copy",
             trace: "disk holds an old copy".into(),
-            story: format!("The old copy replaces the contents of {id}'s disk."),
+            explanation: format!("The old copy replaces the contents of {id}'s disk."),
         });
         true
     }
@@ -192,9 +196,9 @@ impl World {
             || self.scenario.cluster.is_unsafe && self.budget.has_lied(id)
     }
 
-    /// Whether peers remember the votes of a member. If its disk will lie, or is rolled back although the liveness
-    /// phase needs it, the member declares that it does not sync. That is the worst case: nobody notices the loss.
-    /// An unsafe run shows what a real member would do instead.
+    /// Whether peers remember the votes of a member, and so can detect that it has lost some. If its disk will lie, or
+    /// will be rolled back although the liveness phase needs it, the member declares that it does not sync. That is the
+    /// worst case, because nobody notices the loss. An unsafe run shows what a real member would do instead.
     pub(super) fn has_peer_evidence(&self, id: NodeId) -> bool {
         let may_hit = |target| !matches!(target, Target::Node(other) if other != id);
         self.scenario.disk.has_syncs
@@ -207,7 +211,7 @@ impl World {
             })
     }
 
-    /// Restarts a member that has stored its quarantine.
+    /// Restarts a member that has been rejected as an old copy, and has made its quarantine durable.
     pub(super) fn reject_old_copy(&mut self, id: NodeId, reason: &Quarantine) {
         self.emit(Kind::Quarantined { id, reason, is_rolled_back: self.is_rolled_back(id) });
         self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;

@@ -16,27 +16,27 @@
 //! | --- | --- |
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
-//! | `events` | what the [oracles](crate::oracles) get to see |
+//! | `events` | the events that the [oracles](crate::oracles) receive |
 //! | `resources` | finite bandwidth, throughput and CPU time |
 //! | `bulk_queue` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around their steps |
-//! | `logins` | the users of clients |
+//! | `logins` | the users as which clients log in |
 //! | `change_log` | the changes of the store, as the oracles and the history see them |
 //! | [`workload`] | the interface to the [store's workloads](crate::workloads), and to those of other crates |
 //! | `system_under_test` | clients of a service other than the store |
-//! | `transit` | the ids of messages, and those that are held back or copied |
-//! | `frames` | messages encoded as bytes, intact and damaged |
-//! | `notes` | counters of the trace events that nodes report |
+//! | `transit` | the ids of messages, and the messages that are held back or copied |
+//! | `frames` | messages encoded as bytes, intact and corrupted |
+//! | `node_events`, `coverage` | counters of the events that nodes report; the detection of coverage points |
 //! | [`trace_event`], `trace`, [`timeline`] | the trace of a run, and the states of its members |
 //! | [`plan`], `faults` | triggers, and the effects of faults |
-//! | `script` | lines that follow each other, and assertions |
+//! | `script` | lines that run one after the other, and assertions |
 //! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
-//! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
+//! | `bit_rot`, `lying_disk`, [`fault_budget`] | corruption of disks, and the limits on that corruption |
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `silence`, `liveness` | the liveness phase |
-//! | `rebuilding` | a new cluster from the disks of some members |
+//! | `rebuilding` | disaster recovery from the disks of some members |
 //! | `rehearsal` | the waits and latencies of the clients in each zone |
 //! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit`, `determinism` | when members are audited; the comparison of two runs |
@@ -145,7 +145,8 @@ pub struct World {
     transit: Transit,
     plan: Plan,
     script: script::Script,
-    /// The first violation of an unsafe run that no client has seen. The run goes on, to show the harm.
+    /// The first violation of an unsafe run that is not visible to clients. The run continues, in order to show the
+    /// effect on clients.
     unseen_violation: Option<Violation>,
     pub processes: Vec<Process>,
     pub clients: Vec<SimClient>,
@@ -185,7 +186,7 @@ pub enum Phase {
     Safety,
     /// The stable members are healed. They must repair themselves by the given time, without client traffic.
     Silence(Time),
-    /// Everything that clients ask for must finish by the given time.
+    /// All requests of clients must complete by the given time.
     Liveness(Time),
 }
 
@@ -271,7 +272,9 @@ impl World {
             workload.lockers = 0;
             workload.bank_clients = 0;
             workload.random_clients = 0;
-            (workload.etcd, workload.users, workload.shared_keys) = Default::default();
+            workload.etcd = Default::default();
+            workload.users = false;
+            workload.shared_keys = false;
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
@@ -304,8 +307,8 @@ impl World {
             ..Outcome::default()
         };
         self.outcome.coverage.record_settings(scenario);
-        let damages_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
-        let encodes = damages_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
+        let corrupts_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
+        let encodes = corrupts_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
         self.transit.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
     }
 
@@ -333,7 +336,7 @@ impl World {
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (position, line) in self.scenario.plan.iter().enumerate() {
             if let Condition::At(at) = line.condition {
-                self.queue.put(at, Class::Ready, Scheduled::Line { line: position, it: None });
+                self.queue.put(at, Class::Ready, Scheduled::Line { line: position, triggering_node: None });
             }
         }
         for node in self.scenario.cluster.initial_members() {
@@ -388,8 +391,8 @@ impl World {
             }
             let phase = self.phase;
             match phase {
-                Phase::Silence(_) if self.is_repaired() => self.end_silence(),
-                Phase::Liveness(_) if !self.liveness.calm.is_running() && self.is_liveness_phase_done() => {
+                Phase::Silence(_) if self.poll_repair() => self.end_silence(),
+                Phase::Liveness(_) if !self.liveness.calm.is_running() && self.poll_liveness_phase() => {
                     self.emit(Kind::WorkDone(&self.progress()));
                     if !self.begin_calm() {
                         break;
@@ -433,9 +436,9 @@ impl World {
         self.ghost.as_mut().expect("a run has a ghost from its beginning")
     }
 
-    /// Folds a word into the run's digest.
-    pub fn fold_digest(&mut self, word: u64) {
-        self.outcome.digest = mix(self.outcome.digest.rotate_left(5) ^ word);
+    /// Folds a value into the run's digest.
+    pub fn fold_digest(&mut self, value: u64) {
+        self.outcome.digest = mix(self.outcome.digest.rotate_left(5) ^ value);
     }
 
     fn finish(&mut self) -> Outcome {

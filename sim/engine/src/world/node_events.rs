@@ -1,4 +1,4 @@
-//! Counts the trace events of nodes for the report.
+//! Counts the events that nodes report, for the outcome of a run.
 
 use super::World;
 use crate::outcome::Counter;

@@ -116,7 +116,7 @@ impl Plan {
 }
 
 fn matches(trigger: &Trigger, event: &ProtocolEvent, is_leader: bool) -> bool {
-    let node_matches = match trigger.who {
+    let node_matches = match trigger.selector {
         NodeSelector::Node(node) => node == event.node,
         NodeSelector::Any => true,
         NodeSelector::Leader => is_leader,
@@ -139,8 +139,8 @@ mod tests {
     use crate::scenario::{MessageKind, faults::Heal};
     use iosdb_core::Nanos;
 
-    fn line_on(who: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
-        let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Nanos::ZERO };
+    fn line_on(selector: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
+        let trigger = Trigger { selector, event, index: None, view: None, peer: None, nth, before, delay: Nanos::ZERO };
         Line { condition: Condition::Event(trigger), action: Heal {}.into() }
     }
 
@@ -200,7 +200,7 @@ mod tests {
         check(|trigger| trigger.peer = Some(NodeId(9)), true);
         check(|trigger| trigger.peer = Some(NodeId(8)), false);
         check(|trigger| trigger.view = Some(View::ZERO), false);
-        check(|trigger| trigger.who = NodeSelector::Node(NodeId(0)), false);
+        check(|trigger| trigger.selector = NodeSelector::Node(NodeId(0)), false);
     }
 
     #[test]

@@ -29,15 +29,17 @@ pub struct Process {
     pub incarnation: IncarnationNumber,
     /// For each start, the last message that was sent before it.
     pub starts: Vec<MessageId>,
-    /// The highest feature level that the member's binary supports (see `core/node/src/configuration/feature_level.rs`).
+    /// The highest feature level that the member's binary supports
+    /// (see `core/node/src/configuration/feature_level.rs`).
     pub level: u32,
-    /// What the next start runs, once an operator has installed a program.
+    /// Whether the next start runs the old binary. `None` until an `upgrade` or `downgrade` line has decided that.
     pub has_old_binary: Option<bool>,
     /// Whether the process is paused.
     pub paused: bool,
     /// Whether a bit has flipped in the memory of the running node.
     pub has_flipped_bit: bool,
-    /// The scrubber's reads. They keep no order with the operations of `disk`.
+    /// The scrubber's reads in flight, each with its file, offset and length. They are not ordered with the operations
+    /// of `disk`.
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
@@ -50,7 +52,7 @@ pub struct Process {
     /// The deadline that the node reported after its latest step, and the timer that is due then.
     pub deadline: Option<(Time, Timer)>,
     /// The scheduled end of the driver's current loop iteration.
-    pub turn: Option<Handle>,
+    pub end_of_iteration: Option<Handle>,
     /// The scheduled event that wakes the node for a timer, and its time. That time is never later than `deadline`.
     pub timer: Option<(Handle, Time)>,
     /// The effects of faults. They end at the latest when the simulator heals the member.
@@ -76,7 +78,7 @@ pub struct Process {
     pub is_spare: bool,
     /// Whether the member has ever joined with a new disk.
     pub has_joined: bool,
-    /// Whether the member has ever asked for the vote of its old disk.
+    /// Whether the member has ever requested the vote of its old disk.
     pub has_requested_vote: bool,
     pub new_disk: Option<NewDisk>,
     pub live_clone: Option<Box<LiveClone>>,
@@ -102,7 +104,7 @@ pub struct Impairment {
     pub is_disk_blocked: bool,
     /// Whether the member reports wrong hashes of its state.
     pub reports_wrong_hashes: bool,
-    /// How far the time of day is ahead.
+    /// How far the machine's time of day is ahead, in nanoseconds.
     pub date_error_ns: i64,
 }
 
@@ -126,7 +128,7 @@ impl Process {
             handed_over_at: None,
             links: vec![None; peers],
             deadline: None,
-            turn: None,
+            end_of_iteration: None,
             timer: None,
             impairment: Impairment::default(),
             restart_after_disk_error: None,
@@ -160,14 +162,14 @@ impl Process {
         *self = Process { disk, deferred, links, peer_incarnations, ..Process::new(self.id, 0) };
     }
 
-    /// The result of `op`, if it is one of `device_reads`.
+    /// Completes `op` and returns its result, if it is one of `device_reads`.
     pub fn finish_device_read(&mut self, op: OpId) -> Option<DiskResult> {
         let (_, file, offset, length) = self.device_reads.extract_if(.., |read| read.0 == op).next()?;
         let read = self.disk.read(file, offset, length as usize);
         Some(read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into())))
     }
 
-    /// The latest incarnation at the time when a message was sent, by whomever.
+    /// This member's latest incarnation at the time when `message` was sent. The sender may be anyone.
     pub fn incarnation_at(&self, message: MessageId) -> IncarnationNumber {
         self.starts.partition_point(|last| last.0 < message.0) as IncarnationNumber
     }

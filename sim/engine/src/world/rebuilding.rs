@@ -1,11 +1,11 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
-//! Some runs include this check, both at random moments during the faults and at the end of the run. The check copies a
+//! Some runs include this check, both at random times during the faults and at the end of the run. The check copies a
 //! random set of disks, as if all members had stopped at once. It *seals* each copy, which marks the disk so that its
 //! member never votes again, and then reads the copies. These guarantees of `docs/operations/recovery.md` are checked:
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
-//! - If the disks are undamaged and their members contain a phase 1 quorum, the recovery is *complete*: it needs no
+//! - If the disks are intact and their members contain a phase 1 quorum, the recovery is *complete*: it needs no
 //!   further disks.
 //! - The state of a complete recovery has everything that was ever chosen, and the members whose disks are missing
 //!   cannot choose anything more.
@@ -41,7 +41,7 @@ const REBUILD_EVENTS_MAX: u64 = 3000;
 
 impl World {
     /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
-    fn checks_rebuild(&self) -> bool {
+    fn has_rebuild_check(&self) -> bool {
         self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
             && !self.plan_has_action(|action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_)))
     }
@@ -52,7 +52,7 @@ impl World {
 
     /// Reads the disks of running members, which are not sealed.
     pub(super) fn read_unsealed_disks(&mut self) {
-        if self.checks_rebuild() {
+        if self.has_rebuild_check() {
             let disks = self.processes.iter().map(|process| (process.id, process.disk.clone())).collect();
             match self.read_disks(disks) {
                 Ok((recovery, _)) => self.pending_checks.unsealed_recovery = Some(recovery),
@@ -70,7 +70,7 @@ impl World {
     }
 
     pub(super) fn rebuild(&mut self) {
-        // What a recovery promises depends on the fault budget.
+        // The guarantees of a recovery depend on the fault budget, which an unsafe run ignores.
         if self.scenario.cluster.is_unsafe {
             return;
         }
@@ -86,7 +86,7 @@ impl World {
     }
 
     fn check_sealed_recovery(&mut self) -> AuditResult {
-        if !self.checks_rebuild() || !self.is_bootstrapped() {
+        if !self.has_rebuild_check() || !self.is_bootstrapped() {
             return Ok(());
         }
         self.outcome.checks.count(Oracle::Recovery);
@@ -94,17 +94,18 @@ impl World {
         let event = self.outcome.events;
         let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0), event]);
         let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
-        // No line of the scenario shows the recovery, so a failure says which disks it had.
+        // No line of the scenario shows the recovery, so the failure message has to say which disks it used.
         let in_context =
             |problem| Inconsistency(format!("`ios recover` gets copies of the disks {survivors}: {problem}"));
         self.recover_from(survivors).map(|_| ()).map_err(in_context)
     }
 
-    /// For the oracle `survival`. Its prediction assumes that the other disks are intact.
+    /// Rebuilds the state without the disks of a zone that was lost, for the oracle `survival`. It is skipped if other
+    /// disks may be corrupted, because the oracle's prediction assumes that they are intact.
     pub(super) fn rebuild_without_lost_zone(&mut self) {
         let Some(zone) = self.oracles.survival.unrecovered.take() else { return };
-        let is_corrupted = self.plan_has_action(|it| {
-            it.empties_disk() || matches!(it, Action::Rot(_) | Action::Lie(_) | Action::RestoreDisk(_))
+        let is_corrupted = self.plan_has_action(|action| {
+            action.empties_disk() || matches!(action, Action::Rot(_) | Action::Lie(_) | Action::RestoreDisk(_))
         });
         if is_corrupted || self.scenario.cluster.is_unsafe || self.phase != Phase::Safety || !self.is_bootstrapped() {
             return;
@@ -116,7 +117,8 @@ impl World {
         }
     }
 
-    /// Returns the members whose disks were of use, and the last index of the rebuilt state.
+    /// Recovers from the disks of `survivors` and checks the result. Returns the members whose disks were usable, and
+    /// the last index of the rebuilt state.
     fn recover_from(&mut self, survivors: NodeSet) -> Result<(NodeSet, Index), Inconsistency> {
         let disks = survivors.iter().map(|id| Ok((id, self.sealed_copy(id)?)));
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
@@ -127,8 +129,8 @@ impl World {
         // bootstrap yet, or might have a new disk that cannot vote yet.
         let voters = match self.phase {
             Phase::Safety
-                if self.plan_has_action(|it| {
-                    matches!(it, Action::Members(_) | Action::Replace(_) | Action::AutoReplace(_))
+                if self.plan_has_action(|action| {
+                    matches!(action, Action::Members(_) | Action::Replace(_) | Action::AutoReplace(_))
                 }) =>
             {
                 NodeSet::EMPTY
@@ -195,7 +197,7 @@ impl World {
                 && !survivor.is_identity_lost
             {
                 let inconsistent =
-                    |why| Inconsistency(format!("the disk of {id} is inconsistent with the others: {why}"));
+                    |error| Inconsistency(format!("the disk of {id} is inconsistent with the others: {error}"));
                 recovery.add(survivor).map_err(inconsistent)?;
                 readable.insert(id);
             }
@@ -209,8 +211,8 @@ impl World {
             let state = recovery.state().expect("a recovery that has executed a batch has a state");
             let outcome = Outcome { digest, log_time: state.log_time(), state_hash: state.state_hash() };
             let ghost = self.ghost();
-            if ghost.chosen(index).is_some_and(|it| it != digest)
-                || ghost.outcome(index).is_some_and(|it| it != outcome)
+            if ghost.chosen(index).is_some_and(|chosen| chosen != digest)
+                || ghost.outcome(index).is_some_and(|expected| expected != outcome)
             {
                 let text = format!("the state rebuilt from the surviving disks differs from the members' at {index}");
                 return Err(Inconsistency(text));
@@ -224,7 +226,7 @@ impl World {
     fn check_missing_disks(&mut self, sealed: NodeSet) -> AuditResult {
         let has_changes = self.scenario.configurations().is_ok_and(|configurations| configurations.len() > 1);
         let epoch = self.ghost().epochs().last_range();
-        let others = epoch.draft.members.iter().copied().filter(|id| !sealed.contains(*id)).collect();
+        let others = epoch.spec.members.iter().copied().filter(|id| !sealed.contains(*id)).collect();
         audit::require(
             has_changes || !epoch.quorums.phase2(others),
             "a recovery is complete, but the old cluster can still commit",

@@ -1,4 +1,5 @@
-//! Says what the clients of each zone have seen: before, during and after the loss of each zone.
+//! Reports the write latencies and waits that the clients of each zone have seen before, during and after the loss of
+//! each zone.
 
 use super::{World, client::Origin};
 use crate::scenario::Endpoint;
@@ -9,9 +10,9 @@ use std::collections::BTreeMap;
 struct Write<'a> {
     zone: &'a String,
     began: Time,
-    /// `None` if it was not acknowledged.
+    /// When the write was acknowledged; `None` if it never was.
     done: Option<Time>,
-    /// When its client had its next acknowledgement, of this write or of a later one.
+    /// When the client next received an acknowledgement, for this write or for a later one.
     served: Time,
 }
 
@@ -22,7 +23,8 @@ fn milliseconds(time: Nanos) -> String {
     }
 }
 
-/// The median in each zone, the quickest first. `None` if no write both began and was done in the period.
+/// Describes the median latency in each zone, the fastest first. `None` if no write both began and was acknowledged in
+/// the period.
 fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
     let mut times: BTreeMap<&String, Vec<Nanos>> = BTreeMap::new();
     for write in writes.iter().filter(|write| write.began >= from) {
@@ -36,29 +38,30 @@ fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
     };
     let mut medians: Vec<_> = times.into_iter().map(|(zone, times)| (median(times), zone)).collect();
     medians.sort_unstable();
-    let words: Vec<String> = medians.iter().map(|(time, zone)| format!("{} in {zone}", milliseconds(*time))).collect();
-    (!words.is_empty()).then(|| format!("a write takes {}", words.join(", ")))
+    let parts: Vec<String> = medians.iter().map(|(time, zone)| format!("{} in {zone}", milliseconds(*time))).collect();
+    (!parts.is_empty()).then(|| format!("a write takes {}", parts.join(", ")))
 }
 
-/// `went_on` begins the text if writes were done.
-fn period(writes: &[&Write<'_>], from: Time, until: Time, went_on: &str) -> String {
+/// Describes the longest wait and the latencies in a period. The text begins with `prefix` if any write was
+/// acknowledged.
+fn period(writes: &[&Write<'_>], from: Time, until: Time, prefix: &str) -> String {
     let waits = writes.iter().filter(|write| write.began < until && write.served > from);
     let longest = waits.map(|write| write.served.min(until).since(write.began.max(from))).max();
     match (latencies(writes, from, until), longest.map(milliseconds)) {
-        (Some(latencies), Some(longest)) => format!("{went_on}longest wait {longest}; {latencies}"),
+        (Some(latencies), Some(longest)) => format!("{prefix}longest wait {longest}; {latencies}"),
         (None, Some(longest)) => format!("stops: no write is done in {longest}"),
         (_, None) => "no client of another zone writes".to_owned(),
     }
 }
 
 impl World {
-    /// The lines of the report on the last run. There are none unless a client in a zone has written.
+    /// The lines of the report on the last run. There are none unless a client in a zone has submitted a write.
     pub fn rehearsal(&self) -> Vec<String> {
         let writes = self.writes_in_zones();
         let all = Vec::from_iter(&writes);
         let losses = &self.oracles.survival.losses;
         let end = self.now();
-        // The liveness phase crashes a member too, after the last write of the scenario.
+        // Ignore losses after the last write, such as the crash that the liveness phase injects.
         let losses: Vec<_> = losses.iter().filter(|loss| writes.iter().any(|write| write.served > loss.from)).collect();
         let next_loss = |after: usize| losses.get(after).map_or(end, |loss| loss.from);
         let at_first = latencies(&all, Time::ZERO, next_loss(0));
@@ -82,7 +85,7 @@ impl World {
         for (record, operation) in self.records.iter().zip(self.history.operations()).rev() {
             let is_wanted = matches!(record.origin, Origin::Plan | Origin::Workload) && !operation.is_read();
             if let Some(zone) = self.scenario.sites.zone_of(Endpoint::Client(record.client)).filter(|_| is_wanted) {
-                let ended = operation.ended.map(|moment| Time(moment.time));
+                let ended = operation.ended.map(|position| Time(position.time));
                 let done = ended.filter(|_| matches!(operation.outcome, Outcome::Done { .. }));
                 let next = served.entry(record.client).or_insert(ended.unwrap_or(self.now()));
                 *next = done.unwrap_or(*next);

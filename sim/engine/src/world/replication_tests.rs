@@ -1,4 +1,5 @@
-//! Tests of what thrifty mode and delegates gain. No oracle fires if they merely stop being of use.
+//! Tests that thrifty mode and delegates save bandwidth and time. No oracle would notice if they stayed correct but
+//! lost their benefit.
 
 use super::{World, resources::message_bytes, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::scenario::{Scenario, Target};
@@ -35,8 +36,8 @@ fn copies_from_the_leader(settings: &str) -> f64 {
     bytes as f64 / (PUTS * VALUE_BYTES) as f64
 }
 
-/// The longest time of a put with four delegates. The first half of the puts does not count: the cluster elects a
-/// leader then, which has to measure its peers.
+/// The highest latency of a put with four delegates. The first half of the puts is ignored, because during that time
+/// the cluster elects a leader and that leader measures its peers.
 fn longest_put(fault: &str) -> Nanos {
     let record = |(began, latencies): &mut (BTreeMap<u8, Time>, Vec<Nanos>), now: Time, event: &TraceEvent| match event
     {

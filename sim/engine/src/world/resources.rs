@@ -34,7 +34,7 @@ pub(super) struct Resources {
     disks: Vec<Time>,
     /// For each member: the messages that wait for its processor.
     processors: Vec<Inbox>,
-    /// For each ordered pair of members: the bulk lane, in which large messages wait behind control messages.
+    /// For each ordered pair of members: the bulk queue, in which large messages wait behind control messages.
     pub bulk_queues: Vec<BulkQueue>,
 }
 
@@ -74,7 +74,8 @@ impl Resources {
 impl World {
     /// The current bandwidth of a link, in bytes per second.
     pub(super) fn bandwidth(&self, (from, to): (u8, u8)) -> u64 {
-        let throttle = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
+        let throttle =
+            |endpoint: u8| self.processes.get(usize::from(endpoint)).map(|process| process.impairment.bandwidth);
         match (throttle(from), throttle(to)) {
             (Some(from_rate), Some(to_rate)) => lowest_rate([self.scenario.network.bandwidth, from_rate, to_rate]),
             _ => self.scenario.client_network.bandwidth,
@@ -109,8 +110,8 @@ impl World {
         self.emit(Kind::Overflowed { link, queued_bytes, budget });
     }
 
-    /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk lanes, which limit
-    /// their own bytes in flight.
+    /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk queues, which limit their
+    /// own bytes in flight.
     pub(super) fn reserve_link_time(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let now = self.now();
         let transfer_time = time_for(bytes, self.bandwidth(link));
@@ -194,7 +195,7 @@ impl World {
         self.deliver_to_member(id, item);
     }
 
-    /// Drops a member's queued work after its process has ended.
+    /// Drops a member's queued work after its process has exited.
     pub(super) fn free_resources(&mut self, id: NodeId) {
         if self.resources.has_limits {
             self.resources.processors[usize::from(id.0)] = Inbox::default();

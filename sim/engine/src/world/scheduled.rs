@@ -19,24 +19,24 @@ pub type IncarnationNumber = u32;
 pub enum Scheduled {
     /// A message between members arrives, at whichever incarnation of the receiver is running.
     Deliver { from: NodeId, to: NodeId, message_id: MessageId, message: PeerMessage },
-    /// A piece of bulk data, or the acknowledgement of a piece, arrives at a member.
+    /// A chunk of bulk data, or the acknowledgement of a chunk, arrives at a member.
     BulkQueueSignal(BulkQueueSignal),
     /// A client's request arrives at a member.
     Request { connection: ConnectionId, message_id: MessageId, request: ClientRequest },
     /// A member's response arrives at a client.
     Response { connection: ConnectionId, message_id: MessageId, response: ClientResponse },
-    /// A client asks for a connection.
+    /// A client's connection attempt arrives at a member's machine.
     Connect {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
         /// The index of the address that it connects to.
         endpoint: usize,
-        /// The number of the attempt, so that a late answer to an earlier attempt is recognised.
+        /// The number of the attempt, so that a late result of an earlier attempt is recognised.
         attempt: u32,
         /// The member that the client expects at that address.
         node: NodeId,
     },
-    /// The answer to a [`Scheduled::Connect`] arrives at the client.
+    /// The result of a [`Scheduled::Connect`] arrives at the client.
     ConnectResult {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
@@ -49,8 +49,8 @@ pub enum Scheduled {
     ConnectionBroken { connection: ConnectionId },
     /// A member learns that a client has closed a connection.
     ClientClosed { connection: ConnectionId, message_id: MessageId },
-    /// A member learns whether the client accepts more responses. The item does not carry the answer: the simulator
-    /// takes the answer from the client's state at the time when the item is processed.
+    /// A member learns whether the client accepts more responses. The item does not carry that information: the
+    /// simulator reads it from the client's state at the time when the item is processed.
     Backpressure { connection: ConnectionId },
     /// Unreadable bytes arrive on a connection; the receiver closes it.
     Unreadable {
@@ -75,13 +75,13 @@ pub enum Scheduled {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
     },
-    /// A disk operation ends.
+    /// A disk operation completes.
     DiskDone {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
         op: OpId,
     },
-    /// A disk operation ended while its node was paused; the node now learns of it.
+    /// The result of a disk operation is reported to its node. The item waits while the node is paused.
     DiskReported {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
@@ -110,14 +110,14 @@ pub enum Scheduled {
     FinalOperation { client: u8 },
     /// An event for a process of a machine, in a scenario with the directive `lifecycle`.
     Fleet { node: (NodeId, IncarnationNumber), step: FleetStep },
-    /// The clone of a member greets the other members again.
+    /// The clone of a member sends its `Hello` to the other members again.
     CloneHello { node: NodeId },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
         line: usize,
         /// The node whose event triggered the line. A scenario refers to that node with the keyword `it`.
-        it: Option<NodeId>,
+        triggering_node: Option<NodeId>,
     },
     /// A node's downtime ends: the node starts if `incarnation` is still its latest one. For the node's first
     /// start, `incarnation` is zero.
@@ -132,11 +132,11 @@ impl Scheduled {
     pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {
-                let subject = MessageFields::of(message);
-                let view = subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
-                let index = subject.index.map_or(0, |index| index.0);
-                let ends = u64::from(from.0) << 8 | u64::from(to.0);
-                (1, ends << 8 | subject.kind as u64, mix(view) ^ index)
+                let fields = MessageFields::of(message);
+                let view = fields.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
+                let index = fields.index.map_or(0, |index| index.0);
+                let endpoints = u64::from(from.0) << 8 | u64::from(to.0);
+                (1, endpoints << 8 | fields.kind as u64, mix(view) ^ index)
             }
             Scheduled::Request { connection, .. } => (2, connection.0, 0),
             Scheduled::Response { connection, .. } => (3, connection.0, 0),
@@ -157,10 +157,14 @@ impl Scheduled {
             Scheduled::Workload(step) => step.fingerprint(),
             Scheduled::Fleet { node, .. } => (48, u64::from(node.0.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
-            Scheduled::BulkQueueSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
+            Scheduled::BulkQueueSignal(signal) => {
+                (26, u64::from(signal.direction.0.0), u64::from(signal.direction.1.0))
+            }
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),
-            Scheduled::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
+            Scheduled::Line { line, triggering_node } => {
+                (15, *line as u64, triggering_node.map_or(0, |node| u64::from(node.0) + 1))
+            }
             Scheduled::Start { .. } | Scheduled::Fault { .. } => (16, 0, 0),
             Scheduled::Backpressure { connection } => (19, connection.0, 0),
             Scheduled::Unreadable { connection, by_client } => (18, connection.0, u64::from(*by_client)),

@@ -20,7 +20,7 @@ use crate::{
 use iosdb_core::{Nanos, NodeId};
 
 impl World {
-    /// Pauses all clients. Requests and answers that are in flight still arrive.
+    /// Pauses all clients. Requests and responses that are in flight still arrive.
     pub(super) fn begin_silence(&mut self) {
         self.pause_all_clients();
         self.liveness.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
@@ -28,7 +28,7 @@ impl World {
 
     /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing the
     /// repair late does no harm.
-    pub(super) fn is_repaired(&mut self) -> bool {
+    pub(super) fn poll_repair(&mut self) -> bool {
         let now = self.now();
         if self.liveness.settles_at.is_some_and(|settles_at| now < settles_at) {
             return false;
@@ -42,13 +42,15 @@ impl World {
     /// cases a random stable member is picked.
     pub(super) fn crash_once_more(&mut self) {
         let stable = self.budget.stable_members();
-        let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
-        let leader = self.resolve(Target::Leader, None).filter(|leader| stable.contains(*leader) && draw(1, 0) == 0);
-        let random_member =
-            stable.iter().nth(draw(stable.len() as u64 - 1, 1) as usize).expect("there is at least one stable member");
+        let sample = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
+        let leader = self.resolve(Target::Leader, None).filter(|leader| stable.contains(*leader) && sample(1, 0) == 0);
+        let random_member = stable
+            .iter()
+            .nth(sample(stable.len() as u64 - 1, 1) as usize)
+            .expect("there is at least one stable member");
         let node = leader.unwrap_or(random_member);
-        let is_power_loss = draw(1, 2) == 0 && self.clients_notice_power_loss();
-        let restart_after = Some(Nanos(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
+        let is_power_loss = sample(1, 2) == 0 && self.clients_notice_power_loss();
+        let restart_after = Some(Nanos(sample(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member. A client that knows none would have
         // nobody to ask for other addresses.
         let knows_another =

@@ -1,5 +1,5 @@
-//! Simulated clients of the *subject*: a service under test other than the key-value store. Their requests are bytes
-//! that only the service understands.
+//! Simulated clients of a service other than the key-value store. Their requests are bytes that only the service
+//! understands.
 
 use super::{World, client::Origin};
 use crate::{
@@ -25,13 +25,19 @@ impl World {
             Request::Read(bytes) => (Access::Read, bytes),
         };
         assert!(!bytes.is_empty(), "a request has at least one byte");
-        self.send_call(client_id, &Call { access, words: (system_under_test.notation.request)(&bytes) }, bytes, origin);
+        self.send_call(
+            client_id,
+            &Call { access, arguments: (system_under_test.notation.request)(&bytes) },
+            bytes,
+            origin,
+        );
     }
 
-    /// Submits the request of a plan line. The parser cannot check its words, so wrong ones end the run.
+    /// Submits the request of a plan line. The scenario parser does not know the service and cannot check the request,
+    /// so an invalid one is reported here as a violation.
     pub(super) fn submit_call(&mut self, line: usize, client_id: u8, call: &Call) {
         let parsed = match &self.system_under_test {
-            Some(system_under_test) => (system_under_test.notation.parse)(call.access, &call.words),
+            Some(system_under_test) => (system_under_test.notation.parse)(call.access, &call.arguments),
             None => Err("these members run the store; see docs/recipes/your-own-service.md".into()),
         };
         match parsed {
@@ -39,16 +45,16 @@ impl World {
                 self.await_operation(Some(line), client_id);
                 self.send_call(client_id, call, bytes, Origin::Plan);
             }
-            Err(why) => self.report_violation(Oracle::Assertion, format!("c{client_id} cannot {call}: {why}")),
+            Err(error) => self.report_violation(Oracle::Assertion, format!("c{client_id} cannot {call}: {error}")),
         }
     }
 
-    /// Whether a client has asked for a version that the old program lacks.
+    /// Whether a client has requested a cluster version that the old binary does not support.
     pub(super) fn may_old_binary_be_rejected(&self) -> bool {
         let Some(system_under_test) = &self.system_under_test else { return false };
         let Some(old) = &system_under_test.old else { return false };
         let is_too_new = |request: &[u8]| (system_under_test.notation.raised_version)(request) > Some(old.version);
-        self.records.iter().any(|it| is_too_new(&it.request))
+        self.records.iter().any(|record| is_too_new(&record.request))
     }
 
     fn send_call(&mut self, client_id: u8, call: &Call, bytes: Vec<u8>, origin: Origin) {
@@ -56,12 +62,12 @@ impl World {
             Access::Write => ExecutionMode::Write,
             Access::Read => ExecutionMode::Read(ReadMode::Leader),
         };
-        let commands = vec![StoreCommand::Get { key: Data(call.words.join(&b' ').into()) }];
+        let commands = vec![StoreCommand::Get { key: Data(call.arguments.join(&b' ').into()) }];
         self.send_operation(client_id, (execution_mode, bytes.into()), commands, origin, call);
     }
 }
 
-/// Converts the outcome of a request to the form used in the history. The history stores the reply as an
+/// Converts the outcome of a request to the form used in the history. The history stores the reply as a
 /// `CommandReply::Value`.
 pub(super) fn system_history_outcome(
     system_under_test: &ServiceUnderTest,

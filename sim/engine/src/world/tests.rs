@@ -16,13 +16,14 @@ use iosdb_core::{
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
 };
 
-fn calm() -> Scenario {
+/// A scenario with 40 operations and no faults.
+fn fault_free_scenario() -> Scenario {
     Scenario { seed: 7, workload: Workload { ops: 40, ..Workload::default() }, ..Scenario::default() }
 }
 
 #[test]
-fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
-    let outcome = run(&calm());
+fn a_healthy_cluster_elects_one_leader_and_replies_to_every_client() {
+    let outcome = run(&fault_free_scenario());
     assert_eq!(outcome.violation, None);
     let get = |counter| outcome.counters.get(counter);
     // There is a second election if the member that crashes in the liveness phase was the leader.
@@ -34,7 +35,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
 
 #[test]
 fn a_lowered_range_limit_is_no_violation() {
-    // The first seed has a refused request with a write and a range, and the second a page that ends early.
+    // The first seed has a rejected request with a write and a range, and the second a page that ends early.
     for seed in [1, 3] {
         let text = "cluster range_keys=1\nworkload ops=300 reads=70% multi=60% think=0s..1ms\nliveness off\n";
         assert_eq!(run(&Scenario { seed, ..text.parse().unwrap() }).violation, None, "seed {seed}");
@@ -69,8 +70,8 @@ fn reused_world_is_deterministic_in_many_seeds() {
 
 #[test]
 fn tracing_does_not_change_the_run_and_accounts_for_messages() {
-    let untraced = run(&calm());
-    let (traced, trace) = trace_of(&calm());
+    let untraced = run(&fault_free_scenario());
+    let (traced, trace) = trace_of(&fault_free_scenario());
     assert_eq!(traced, untraced);
     let count = |wanted: fn(&TraceEvent) -> bool| trace.iter().filter(|event| wanted(event)).count() as u64;
     let sent = count(|event| matches!(event, TraceEvent::Sent { .. }));
@@ -113,7 +114,7 @@ fn trace_of(scenario: &Scenario) -> (Outcome, Vec<TraceEvent>) {
 
 #[test]
 fn different_seeds_give_different_digests() {
-    let mut scenario = calm();
+    let mut scenario = fault_free_scenario();
     let first = run(&scenario).digest;
     scenario.seed = mix(scenario.seed);
     assert_ne!(first, run(&scenario).digest);
@@ -244,7 +245,7 @@ fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
 }
 
 #[test]
-fn a_clock_jump_in_a_one_member_cluster_moves_log_time_and_ends_sessions() {
+fn a_clock_jump_in_a_one_member_cluster_moves_log_time_and_expires_sessions() {
     let expired_sessions = |line: &str, liveness: &str| {
         let text = format!(
             "ios-scenario 1\ncluster nodes=1 session_ttl=1s\nseed 3\nworkload ops=30 think=0s..200ms\n{line}\nrun 2s\n\
@@ -289,8 +290,8 @@ fn misdirected_writes_and_unreadable_sectors_are_detected() {
 #[test]
 fn a_completely_corrupted_log_file_is_repaired_from_peers() {
     use Counter::{IncompleteLogsFound, IncompleteLogsRepaired, RotSegment};
-    for damage in ["whole", "zero", "unreadable"] {
-        let lines = format!("at 1200ms rot n1 segment {damage}\nat 1210ms crash n1 process for=50ms");
+    for corruption in ["whole", "zero", "unreadable"] {
+        let lines = format!("at 1200ms rot n1 segment {corruption}\nat 1210ms crash n1 process for=50ms");
         check(&lines, &[(RotSegment, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
     }
 }
@@ -370,8 +371,8 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
 
 #[test]
 fn detects_missed_liveness_deadline() {
-    // The stable members are healed, but their links cannot deliver an answer in so short a time.
-    let mut scenario = calm();
+    // The stable members are healed, but their links cannot deliver a reply in so short a time.
+    let mut scenario = fault_free_scenario();
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Nanos::micros(10) };
     let violation = run(&scenario).violation.expect("the deadline is too short for any answer");
     assert_eq!(violation.oracle, Oracle::Liveness);
@@ -381,11 +382,11 @@ fn detects_missed_liveness_deadline() {
 fn detects_stable_members_that_do_not_converge() {
     // All client operations are done, but one stable member has lost its state.
     let mut world = World::default();
-    assert_eq!(world.run(&calm()).violation, None);
+    assert_eq!(world.run(&fault_free_scenario()).violation, None);
     world.liveness.settles_at = Some(world.now());
-    assert!(world.is_liveness_phase_done());
+    assert!(world.poll_liveness_phase());
     lose_member_state(&mut world);
-    assert!(!world.is_liveness_phase_done());
+    assert!(!world.poll_liveness_phase());
     world.next_phase();
     assert_eq!(violated_oracle(&world), Some(Oracle::Liveness));
 }
@@ -400,7 +401,7 @@ fn lose_member_state(world: &mut World) {
 fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
     let after_silence = |change: fn(&mut World)| {
         let mut world = World::default();
-        assert_eq!(world.run(&calm()).violation, None);
+        assert_eq!(world.run(&fault_free_scenario()).violation, None);
         world.phase = Phase::Silence(world.now());
         change(&mut world);
         world.next_phase();
@@ -434,7 +435,7 @@ fn detects_unrestorable_backup() {
 /// A world in which nothing has happened except that n0 has started.
 fn started_world() -> (World, NodeId) {
     let mut world = World::default();
-    world.reset(&calm());
+    world.reset(&fault_free_scenario());
     world.begin();
     world.start(NodeId(0));
     assert_eq!(world.outcome.violation, None);

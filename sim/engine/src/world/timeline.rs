@@ -1,4 +1,5 @@
-//! Records how the role, the log and the keys of each member change, so that a diagram can show them at any moment.
+//! Records how the role, the log and the keys of each member change, so that a diagram can show them at any point in
+//! time.
 //!
 //! What is durable or lost is read from the simulated disk, because a member may be wrong about both.
 
@@ -20,14 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const LISTED_MAX: usize = 24;
 /// The length at which a key or value is truncated.
 const VALUE_CHARS_MAX: usize = 32;
-/// The same for a request, and for the state of another service than the store.
+/// The length at which a request, or the state of a service other than the store, is truncated.
 const TEXT_CHARS_MAX: usize = 240;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Timeline {
-    /// In the order of time.
+    /// The changes in chronological order.
     pub changes: Vec<Change>,
-    /// The requests of each batch, by its digest. What is not a request to the service is in parentheses.
+    /// The requests of each batch, by the batch's digest. Commands that are not requests to the service are in
+    /// parentheses.
     pub batches: BTreeMap<String, Vec<String>>,
     /// The member and time of each sync that was reported but not performed.
     #[serde(skip)]
@@ -52,7 +54,7 @@ pub enum Part {
     Entry(u64, Entry),
     /// The last index that a snapshot covers.
     Snapshot(u64),
-    /// A key, and its value unless it is gone.
+    /// A key and its value, or `None` if the key was removed.
     Key(String, Option<String>),
 }
 
@@ -102,7 +104,9 @@ impl World {
         let process = |id: &NodeId| &self.processes[usize::from(id.0)];
         match event {
             TraceEvent::OperationBegan { client, number, request, .. } => {
-                if let Some(record) = self.records.last().filter(|it| (it.client, it.number) == (*client, *number)) {
+                if let Some(record) =
+                    self.records.last().filter(|record| (record.client, record.number) == (*client, *number))
+                {
                     recorder.requests.insert(record.request.clone(), shortened(request, TEXT_CHARS_MAX));
                 }
             }
@@ -183,7 +187,7 @@ impl Recorder {
         self.member(id).keys = keys;
     }
 
-    /// Changes the entry at an index. If the log does not have this batch there, a new entry takes the place.
+    /// Changes the entry at an index. If the log has another batch there, or none, starts with a new entry.
     fn update(&mut self, id: NodeId, index: Index, digest: Digest, change: impl FnOnce(&mut Entry)) {
         let batch = name_of(digest);
         let old = self.member(id).log.get(&index).filter(|entry| entry.batch == batch);
@@ -225,27 +229,29 @@ impl Recorder {
         }
     }
 
-    fn on_stop(&mut self, id: NodeId, how: &'static str) {
-        self.set_role(id, Part::Role(how, String::new()));
+    fn on_stop(&mut self, id: NodeId, state: &'static str) {
+        self.set_role(id, Part::Role(state, String::new()));
         self.set_keys(id, BTreeMap::new());
         self.member(id).state_hash = None;
     }
 
-    /// Sets the log to what the member would recover now. What has survived a power loss is durable.
+    /// Sets the log to what the member would recover from its disk now. Entries that have survived a power loss are
+    /// durable.
     fn read_disk(&mut self, Process { id, disk, .. }: &Process, config: &NodeConfig, has_lost_power: bool) {
-        let (member, genesis) = identity_in(&mut &*disk).map_or((*id, 0), |it| (it.node, it.genesis));
+        let (member, genesis) = identity_in(&mut &*disk).map_or((*id, 0), |identity| (identity.node, identity.genesis));
         let opened = Journal::open(member, genesis, config.options.journal.clone(), &mut disk.clone());
-        let (base, entries) = opened.map(|(_, found)| (found.base, found.entries)).unwrap_or_default();
+        let (base, entries) = opened.map(|(_, recovered)| (recovered.base, recovered.entries)).unwrap_or_default();
         self.push(*id, Part::Snapshot(base.0));
         let mut missing = self.member(*id).log.clone().split_off(&base.next());
-        for found in entries {
-            let Some((view, batch)) = found.accepted else { continue };
-            let was_known = missing.remove(&found.index).is_some_and(|old| old.batch == name_of(batch.digest()));
+        for recovered_entry in entries {
+            let Some((view, batch)) = recovered_entry.accepted else { continue };
+            let was_known =
+                missing.remove(&recovered_entry.index).is_some_and(|old| old.batch == name_of(batch.digest()));
             self.describe(&batch);
-            self.update(*id, found.index, batch.digest(), |entry| {
+            self.update(*id, recovered_entry.index, batch.digest(), |entry| {
                 entry.durable |= has_lost_power || !was_known;
-                entry.committed = found.committed;
-                if !found.committed {
+                entry.committed = recovered_entry.committed;
+                if !recovered_entry.committed {
                     entry.view = Some(view.to_string());
                 }
             });

@@ -22,19 +22,19 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number in the trace and the request of each pending native operation that is not in the history, oldest
-/// first. The writes of a claim share one id.
-type SideOperations = BTreeMap<(u8, IncarnationNumber, OperationId), VecDeque<(u32, Bytes)>>;
+/// The pending operations of native clients that are not in the history, each with its number in the trace and its
+/// request, oldest first. An id can have several, because all writes of one lock request share an id.
+type UnrecordedOperations = BTreeMap<(u8, IncarnationNumber, OperationId), VecDeque<(u32, Bytes)>>;
 
-/// Those who observe a run, and what the trace must remember for them. It has no effect on the run.
+/// The observers of a run, and the state that tracing needs. Nothing here affects the run.
 #[derive(Default)]
 pub(super) struct Tracer {
     /// Present in runs that are traced.
     pub listener: Option<Listener>,
-    side_operations: SideOperations,
-    /// In runs that are traced: the members whose time of day is far off without a line of the plan.
-    pub stray_clocks: NodeSet,
-    /// Present in runs that are drawn.
+    unrecorded_operations: UnrecordedOperations,
+    /// In traced runs: the members whose wall clock is far off, although no line of the plan caused that.
+    pub far_off_clocks: NodeSet,
+    /// Present in runs for which a diagram is drawn.
     pub recorder: Option<Box<Recorder>>,
 }
 
@@ -77,29 +77,29 @@ impl World {
         &mut self,
         message_id: MessageId,
         (from, to): (u8, u8),
-        subject: MessageFields,
+        fields: MessageFields,
         arrivals: Arrivals,
         text: String,
     ) {
         let copies = arrivals.iter().count() as u8;
-        let why = match arrivals.full {
+        let loss = match arrivals.full {
             true => Loss::LinkFull,
             false if self.network.is_blocked(from, to) => Loss::CutOff,
             false => Loss::Dropped,
         };
-        self.trace(TraceEvent::Sent { message_id, from: self.endpoint(from), to: self.endpoint(to), subject, text });
+        self.trace(TraceEvent::Sent { message_id, from: self.endpoint(from), to: self.endpoint(to), fields, text });
         match copies {
-            _ if arrivals.damage.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Corrupted }),
-            0 => self.trace(TraceEvent::Lost { message_id, why }),
+            _ if arrivals.corruption.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Corrupted }),
+            0 => self.trace(TraceEvent::Lost { message_id, why: loss }),
             1 => {}
             copies => self.trace(TraceEvent::Duplicated { message_id, copies }),
         }
     }
 
     #[cold]
-    pub(super) fn trace_loss(&mut self, item: &Scheduled, why: Loss) {
+    pub(super) fn trace_loss(&mut self, item: &Scheduled, loss: Loss) {
         if let Some(message_id) = message_id_of(item) {
-            self.trace(TraceEvent::Lost { message_id, why });
+            self.trace(TraceEvent::Lost { message_id, why: loss });
         }
     }
 
@@ -117,7 +117,7 @@ impl World {
         self.trace(event);
     }
 
-    /// Traces that a response, or the news of a broken connection, arrives at a client.
+    /// Traces that a response, or the notification of a broken connection, arrives at a client.
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
@@ -151,8 +151,8 @@ impl World {
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
-            let opened = &self.connections[connection.0 as usize];
-            self.trace(TraceEvent::Connected { client: opened.client.0, node: opened.node.0 });
+            let state = &self.connections[connection.0 as usize];
+            self.trace(TraceEvent::Connected { client: state.client.0, node: state.node.0 });
         }
     }
 
@@ -164,35 +164,40 @@ impl World {
         outcome: &Outcome,
         recorded: Option<history::Outcome>,
     ) {
-        let why = match outcome {
+        let reason = match outcome {
             Outcome::Done { .. } => None,
-            Outcome::NotDone { why } => Some(why.to_string()),
-            Outcome::Unknown { why } => Some(why.to_string()),
+            Outcome::NotDone { why: reason } => Some(reason.to_string()),
+            Outcome::Unknown { why: reason } => Some(reason.to_string()),
         };
         let mut shown = recorded.unwrap_or(history::Outcome::Unknown);
-        // The history numbers its own changes. Beside a watch or `--at`, only the store's revisions make sense.
+        // The history uses its own numbering of changes. If the scenario also has commands that are not in the history,
+        // such as a watch or a read with `--at`, show the store's revision so that the numbers are comparable.
         if let (history::Outcome::Done { revision: shown, .. }, Outcome::Done { revision, .. }) = (&mut shown, outcome)
             && self.scenario.commands().any(|command| !matches!(command.kind, CommandKind::Recorded(_)))
         {
             *shown = Some(revision.0);
         }
-        self.trace(TraceEvent::OperationEnded { client, number, outcome: shown, why });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome: shown, why: reason });
     }
 
-    fn side_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {
-        self.tracer.side_operations.entry((client, self.clients[usize::from(client)].incarnation, id)).or_default()
+    fn unrecorded_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {
+        self.tracer
+            .unrecorded_operations
+            .entry((client, self.clients[usize::from(client)].incarnation, id))
+            .or_default()
     }
 
-    /// Traces the request of a recipe, a store client or the archiver. Their ids are above all numbers of operations.
+    /// Traces a request that is not in the history: one of a recipe, a store client or the archiver. Such requests are
+    /// recognized by their ids, which are above `u32::MAX`.
     #[cold]
-    pub(super) fn trace_side_request(&mut self, client: u8, input: &ClientInput) {
+    pub(super) fn trace_unrecorded_request(&mut self, client: u8, input: &ClientInput) {
         let ClientInput::Submit { operation, execution_mode, payload, .. } = input else { return };
         if operation.0 <= u64::from(u32::MAX) {
             return;
         }
-        // The calls of etcd have the numbers below these.
+        // The numbers below this range are used by the main workload and by etcd calls.
         let number = 2 * OPERATIONS_MAX + self.outcome.operations as u32;
-        self.side_operations(client, *operation).push_back((number, payload.clone()));
+        self.unrecorded_operations(client, *operation).push_back((number, payload.clone()));
         let request = match execution_mode {
             ExecutionMode::Write | ExecutionMode::Read(ReadMode::Leader) => request_text(payload),
             ExecutionMode::Read(mode) => format!("{mode} {}", request_text(payload)),
@@ -202,14 +207,14 @@ impl World {
     }
 
     #[cold]
-    pub(super) fn trace_side_outcome(&mut self, client: u8, operation: OperationId, outcome: &Outcome) {
-        let Some((number, request)) = self.side_operations(client, operation).pop_front() else { return };
+    pub(super) fn trace_unrecorded_outcome(&mut self, client: u8, operation: OperationId, outcome: &Outcome) {
+        let Some((number, request)) = self.unrecorded_operations(client, operation).pop_front() else { return };
         let (outcome, text) = match outcome {
             Outcome::Done { reply, .. } => {
                 (history::Outcome::Done { revision: None, answers: Vec::new() }, reply_text(&request, reply))
             }
-            Outcome::NotDone { why } => (history::Outcome::NotDone, why.to_string()),
-            Outcome::Unknown { why } => (history::Outcome::Unknown, why.to_string()),
+            Outcome::NotDone { why: reason } => (history::Outcome::NotDone, reason.to_string()),
+            Outcome::Unknown { why: reason } => (history::Outcome::Unknown, reason.to_string()),
         };
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }
@@ -276,7 +281,7 @@ impl World {
         let delays = self
             .network
             .priority_delays()
-            .map(|((from, to), by)| ((self.endpoint(from), self.endpoint(to)), by))
+            .map(|((from, to), delay)| ((self.endpoint(from), self.endpoint(to)), delay))
             .collect();
         self.trace(TraceEvent::PrioritiesChanged { delays });
     }

@@ -1,4 +1,4 @@
-//! The messages between their sender and their receiver. The [`network`](super::network) decides only when they arrive.
+//! The state of messages in transit. The [`network`](super::network) only decides when they arrive.
 
 use super::{faults::echoes::Echoes, scheduled::Scheduled, trace_event::MessageId};
 use iosdb_core::wire::Encoder;

@@ -20,7 +20,11 @@ fn violation_text(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Optio
         world.sample_if_due();
     }
     assert!(world.tally.get_mut().checks.get(Oracle::Wakeup) > 0);
-    world.outcome.violation.inspect(|found| assert_eq!(found.oracle, Oracle::Wakeup, "{found}")).map(|found| found.text)
+    world
+        .outcome
+        .violation
+        .inspect(|violation| assert_eq!(violation.oracle, Oracle::Wakeup, "{violation}"))
+        .map(|violation| violation.text)
 }
 
 /// The clients' timeouts are longer than the run, so they never notice that a watch has gone silent.
@@ -32,7 +36,7 @@ fn is_watch_response(_: &World, item: &Scheduled) -> bool {
 }
 
 #[test]
-fn a_client_must_learn_of_what_it_waits_for() {
+fn a_waiting_client_must_be_woken_up() {
     for (workload, expected) in [
         (WATCHES, "has an event"),
         ("workload lockers=3", "the turn of its claim"),
@@ -53,7 +57,7 @@ fn a_client_on_a_disturbed_path_may_wait() {
 }
 
 #[test]
-fn an_idle_leader_must_end_an_expired_lease() {
+fn an_idle_leader_must_revoke_an_expired_lease() {
     // In the second run, the cluster's single member gets no input after two seconds, not even from its timer.
     let lines = "cluster nodes=1 heartbeat=10ms election_timeout=100ms\nworkload lockers=1 claim=lease lease=1s\n\
                  at 1900ms pause c0\nat 2s c1 get k\nat 3s c1 get k\nat 4s c1 get k\nat 5s c1 get k";

@@ -9,8 +9,8 @@
 //! The world stores the state, and the workload borrows it with [`World::state_mut`]. The reason is that calls are
 //! reentrant: a workload steps a node, and the node's reply reaches the same workload before that step returns.
 //!
-//! The oracles of a workload see all events of the world in [`WorkloadState::observe`]. The workload shows them what
-//! its own clients receive with [`World::check`].
+//! The oracles of a workload see all events of the world in [`WorkloadState::observe`]. The workload passes them what
+//! its own clients receive by calling [`World::check`].
 
 use super::{
     World,
@@ -25,7 +25,8 @@ use crate::{
 use iosdb_core::{ConnectionId, Input, Nanos, NodeId, NodeSet, Time, client::ClientOutput, message::ClientResponse};
 use std::{any::Any, fmt::Debug};
 
-/// A kind of simulated client. Except for `create`, the world calls it only in runs for which it has created a state.
+/// A kind of simulated client. Apart from `name`, `create` and `owns_key`, the world calls a workload only in runs for
+/// which `create` has returned a state.
 pub trait Workload: Sync {
     /// The name by which [`Scenario::required_workloads`] refers to the workload.
     fn name(&self) -> &'static str;
@@ -36,6 +37,7 @@ pub trait Workload: Sync {
     /// Schedules the first steps. The members and the native clients exist by now.
     fn start(&self, _world: &mut World) {}
 
+    /// Called for each event of the world.
     fn on_event(&self, _world: &mut World, _event: WorldEvent<'_>) {}
 
     /// Called after a run without a violation, for the last checks.
@@ -49,12 +51,13 @@ pub trait Workload: Sync {
 
     // ---- For the liveness phase.
 
-    /// Whether the workload still sends new requests. The members need to catch up only once that has ended.
+    /// Whether the workload still sends new requests. The members only have to catch up once it has stopped.
     fn is_sending(&self, _world: &World) -> bool {
         false
     }
 
-    /// The number of requests so far that are not in the history, and that the budget of messages must allow for.
+    /// The number of requests so far that are not in the history. The limit on the number of messages must allow for
+    /// them.
     fn extra_requests(&self, _world: &World) -> u64 {
         0
     }
@@ -83,7 +86,8 @@ pub trait Workload: Sync {
 
     // ---- For workloads that run lines of the plan.
 
-    /// Runs the line at this position, and returns whether it had an effect. `None` if the action is of another kind.
+    /// Runs the line at this position of the plan, and returns whether it had an effect. Returns `None` if the workload
+    /// does not handle this kind of action.
     fn run_line(&self, _world: &mut World, _line: usize, _action: &Action) -> Option<bool> {
         None
     }
@@ -144,7 +148,7 @@ pub enum WorldEvent<'a> {
 
     /// The node has completed an orderly shutdown. `MemberStops` follows.
     MemberShutDown(NodeId),
-    /// The member's process is about to end.
+    /// The member's process is about to exit.
     MemberStops { id: NodeId, is_power_loss: bool },
     MemberResumed(NodeId),
     /// The simulated operator has sent the requests of an `inspect` line to the member.
@@ -156,11 +160,11 @@ pub enum WorldEvent<'a> {
     /// The node closes a connection of its gateway.
     GatewayConnectionClosed { id: NodeId, connection: ConnectionId },
 
-    /// A new process of the client is ready for requests. That is the first one, or one after a restart.
+    /// A new process of the client is ready for requests, at the start of the run or after a restart.
     ClientStarted(u8),
     /// The client begins an orderly shutdown. `ClientStops` follows once it is closed.
     ClientCloses(u8),
-    /// The client's process ends. The oracles do not know that yet.
+    /// The client's process exits. The oracles have not been told yet.
     ClientStops(u8),
     /// The client has a new process, so the requests of the old one will never complete.
     ClientRestarted(u8),
@@ -181,12 +185,13 @@ pub trait Step: Debug {
         None
     }
 
-    /// The client and its incarnation, if the step belongs to the process of a native client. It then waits while the
-    /// client is paused, and is dropped if the process has ended.
+    /// The client and its incarnation, if the step belongs to the process of a native client. Such a step waits while
+    /// the client is paused, and is dropped if the process has exited.
     fn client(&self) -> Option<(u8, IncarnationNumber)> {
         None
     }
 
+    /// Executes the step when it is due.
     fn run(self: Box<Self>, world: &mut World);
 }
 
@@ -262,7 +267,7 @@ impl World {
         states.find_map(|state| (&**state as &dyn Any).downcast_ref()).expect("the run uses the workload")
     }
 
-    /// Like [`World::state`], but for changing it.
+    /// Like [`World::state`], but mutable.
     pub fn state_mut<S: WorkloadState>(&mut self) -> &mut S {
         find_state(&mut self.workloads.states)
     }
@@ -277,8 +282,8 @@ impl World {
         (client, self.clients[usize::from(client)].incarnation)
     }
 
-    /// Panics if the run needs a workload that is not registered. Otherwise it would pass without testing anything. An
-    /// ordinary violation would not do, because a scenario may expect one.
+    /// Panics if the run needs a workload that is not registered, because the run would otherwise pass without testing
+    /// anything. Reporting a violation is not enough, because a scenario may expect one.
     pub(super) fn check_required_workloads(&self) {
         if let Some(name) = self.workloads.registry.missing(&self.scenario).filter(|_| !self.scenario.is_lifecycle) {
             panic!(
@@ -299,11 +304,11 @@ impl World {
     }
 
     /// Offers a task to one workload after the other, until one accepts it. Returns false if none does.
-    pub(super) fn offer(&mut self, mut accept: impl FnMut(&dyn Workload, &mut World) -> bool) -> bool {
+    pub(super) fn offer_to_workloads(&mut self, mut accept: impl FnMut(&dyn Workload, &mut World) -> bool) -> bool {
         (0..self.workloads.active.len()).any(|position| accept(self.workloads.active[position], self))
     }
 
-    /// Returns whether the line had an effect.
+    /// Lets the first workload that handles `action` run it. Returns whether the line had an effect.
     pub(super) fn run_line_in_workload(&mut self, line: usize, action: &Action) -> bool {
         let mut positions = 0..self.workloads.active.len();
         let has_effect = positions.find_map(|position| self.workloads.active[position].run_line(self, line, action));

@@ -13,25 +13,27 @@ pub enum Cost {
     RoundTrips,
     /// Proposals wait for a retransmission.
     Retransmissions,
-    /// Requests are refused or wait, and clients retry.
+    /// Requests are rejected or wait, and clients retry.
     Rejections,
     /// A new client waits until an abandoned session expires.
     SessionExpiry,
     /// More round trips between a watching client and its member.
     WatchRoundTrips,
-    /// Replies of the store are shortened or refused. Only random requests, random etcd calls and locks tolerate that.
+    /// Replies of the store are shortened, or requests are rejected. Only the workloads with random requests, random
+    /// etcd calls and locks tolerate that.
     ShortReplies,
-    /// Etcd calls are refused.
-    RefusedCalls,
+    /// Etcd calls are rejected.
+    RejectedCalls,
     /// A gateway opens more sessions, and keeps each of them alive.
     Sessions,
     /// A gateway's output is split into more messages on the link from the member to an etcd client.
     Segments,
 }
 
+/// A limit that the generator may lower, identified by its `key` in the `cluster` directive.
 pub struct LoweredLimit {
     pub key: &'static str,
-    /// The values that the generator draws.
+    /// The range from which the generator picks the lowered value.
     pub values: RangeInclusive<u64>,
     pub cost: Cost,
 }
@@ -46,8 +48,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("promise_entries", 1..=8, Cost::RoundTrips),
     limit("promise_bytes", 1..=256, Cost::RoundTrips),
     limit("omitted_bytes", 1..=256, Cost::RoundTrips),
-    // The limit is the drawn value plus the widest window, because a candidate must be able to recover all uncommitted
-    // entries.
+    // The limit is the generated value plus the widest window, because a candidate must be able to recover all
+    // uncommitted entries.
     limit("log_gap_entries", 1..=8, Cost::RoundTrips),
     limit("snapshot_reads", 1..=1, Cost::RoundTrips),
     limit("log_memory_bytes", 1..=2048, Cost::RoundTrips),
@@ -69,11 +71,11 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Rejections),
     limit("client_in_flight", 1..=4, Cost::Rejections),
     limit("client_operations", 2..=8, Cost::Rejections),
-    // The generator adds an offset, so that there is room for the sessions that clients and gateways keep alive, but
-    // not for those that they have abandoned.
+    // The generator adds an offset, so that the limit is high enough for the sessions that clients and gateways keep
+    // alive, but not for those that they have abandoned.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
-    // The lowest values of the next five limits leave room for an operation on one key.
+    // The lowest values of the next five limits still allow an operation on one key.
     limit("reply_bytes", 64..=160, Cost::ShortReplies),
     limit("range_keys", 1..=3, Cost::ShortReplies),
     limit("request_keys", 2..=3, Cost::ShortReplies),
@@ -86,12 +88,12 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_ended_watches_max", 1..=1, Cost::Nothing),
     limit("gateway_output_bytes_max", 32..=512, Cost::Segments),
     limit("gateway_session_requests_max", 1..=3, Cost::Sessions),
-    limit("gateway_sessions_max", 1..=2, Cost::RefusedCalls),
+    limit("gateway_sessions_max", 1..=2, Cost::RejectedCalls),
     // The generator adds an offset, so that the lowest limit allows two calls for each etcd client: its watch stream
     // and one more call.
-    limit("gateway_calls_max", 1..=3, Cost::RefusedCalls),
-    // The lowest value leaves room for an operation on one key. Runs with watch requests get a higher limit.
-    limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
+    limit("gateway_calls_max", 1..=3, Cost::RejectedCalls),
+    // The lowest value still allows an operation on one key. Runs with watch requests get a higher limit.
+    limit("gateway_inbox_bytes_max", 128..=192, Cost::RejectedCalls),
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
     limit("gateway_work_per_turn", 1..=16_384, Cost::Nothing),
     limit("debt_work", 1..=1024, Cost::Rejections),

@@ -7,9 +7,9 @@ use iosdb_core::Limit;
 #[test]
 fn the_generator_lowers_every_field_of_the_limits() {
     let store_limits = format!("{:?}", Cluster::default().store_limits);
-    let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
+    let store_fields = store_limits.split(' ').filter_map(|token| token.strip_suffix(':'));
     let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
-    let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
+    let gateway_fields = gateway_limits.split(' ').filter_map(|token| token.strip_suffix(':'));
     let gateway_keys: Vec<String> = gateway_fields
         // Timeouts are shortened with the other durations.
         .filter(|field| !field.ends_with("_timeout"))

@@ -1,28 +1,28 @@
 //! The availability oracle: a healthy part of the cluster must serve clients while faults continue elsewhere.
 //!
-//! A *healthy set* is a set of members that contains a quorum of each phase. Each of these members
-//! runs on working hardware with a complete log, and every link among them delivers in time. An event that breaks these
-//! conditions for a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs
-//! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. A handover to a
-//! better role disturbs every member too, which allows one election; the oracle `roles` bounds the handovers. While
-//! nothing disturbs a healthy set, these rules hold:
+//! A *healthy set* is a set of members that contains a quorum of each phase. Each of these members runs on working
+//! hardware with a complete log, and every link among them delivers in time. An event that breaks these conditions for
+//! a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs every member, and
+//! a member remains disturbed until it has entered that epoch and has a vote in it. A leadership transfer to a member
+//! with a preferred role disturbs every member too, which allows one election; the oracle `roles` limits the number of
+//! such transfers. While nothing disturbs a healthy set, these rules hold:
 //!
 //! | rule | within |
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`Availability::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
-//! | if the leader is in the set, no member of the set keeps refusing requests as unavailable | the same bound |
-//! | if the leader is in the set, each member of the set answers every request | [`Availability::response_bound`] |
-//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
+//! | if the leader is in the set, no member of the set keeps rejecting requests as unavailable | the same bound |
+//! | if the leader is in the set, each of its members responds to every request | [`Availability::response_bound`] |
+//! | a leader outside the set responds to every request, or is replaced and rejects it | the sum of both bounds |
 //!
 //! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
-//! healthy set: every member except a leader answers or refuses each request within the answer bound. Only a
-//! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time. However, a
-//! member that already knows that it is far behind has no such excuse: other members could serve the client, so it
-//! must not take the command and keep the client waiting. Only renewals of leases and sessions may still wait.
+//! healthy set: every member except a leader serves or rejects each request within the response bound. Only a leader
+//! may wait for other members. A command may also wait behind a bulk transfer, for a bounded time. However, this
+//! exception does not apply to a member that already knows that it is far behind: other members could serve the client,
+//! so it must not accept the command and keep the client waiting. Only renewals of leases and sessions may still wait.
 //!
-//! `docs/reference/faults.md` states these bounds and their conditions as the promise "Slow is not dead". A run checks
-//! it for quick members, and also for the slowest delays of its scenario ([`Tolerance`]).
+//! `docs/reference/faults.md` states these bounds and their conditions as the guarantee "Slow is not dead". A run
+//! checks the guarantee for fast members, and also for the longest delays of its scenario ([`Tolerance`]).
 
 use super::{Event, Kind, Verdict, view::is_gateway};
 use crate::{
@@ -50,7 +50,8 @@ use std::collections::BTreeSet;
 const TIMELY_DIVISOR: u64 = 8;
 /// By default, a leader resends at most this many proposals per retry interval, which lasts two heartbeats.
 const RESEND_MAX: u64 = 16;
-/// Bulk data excuses an unanswered command for this many steps after its client's deadline.
+/// During a bulk transfer, a command may remain without a response for this many times [`Tolerance::step`] after its
+/// client's deadline.
 const BULK_WAIT_STEPS: u64 = 32;
 /// A member is far behind if it has not applied an index this many of its timeouts after learning that it is committed.
 /// A member that lags by four timeouts rejects writes, and it may need twice that time to notice its lag.
@@ -58,21 +59,22 @@ const FAR_BEHIND_TIMEOUTS: u64 = 9;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
-/// The delays that do not count as disturbances: `d` and `s` of the promise.
+/// The longest message and sync delays that do not count as disturbances. `docs/reference/faults.md` calls them `d` and
+/// `s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tolerance {
     message: Nanos,
     sync: Nanos,
-    /// A pause of a process adds to both.
+    /// The longest tolerated pause of a process. A pause adds to both of the other delays.
     pause: Nanos,
-    /// The unit of all bounds: `t` of the promise.
+    /// The unit of all bounds, which `docs/reference/faults.md` calls `t`.
     pub step: Nanos,
 }
 
 impl Tolerance {
     fn new(scenario: &Scenario, message: Nanos, sync: Nanos, pause: Nanos) -> Self {
         let timeout = scenario.cluster.options.election_timeout;
-        // The promise ends a little above these delays.
+        // The guarantee only covers delays up to a little more than these limits, so longer ones count as disturbances.
         let clamp = |delay: Nanos, timeouts| delay.clamp(Nanos(timeout.0 / TIMELY_DIVISOR), timeout.times(timeouts));
         let message = clamp(message, 3);
         let sync = clamp(sync, 11);
@@ -80,30 +82,35 @@ impl Tolerance {
         Self { message, sync, pause, step: timeout.max((message + pause + sync + pause).times(4)) }
     }
 
-    fn quick(scenario: &Scenario) -> Self {
+    /// Tolerates only the delays of a fast network and fast disks (see [`TIMELY_DIVISOR`]).
+    fn fast(scenario: &Scenario) -> Self {
         Self::new(scenario, Nanos::ZERO, Nanos::ZERO, Nanos::ZERO)
     }
 
-    /// Tolerates the lasting delays of a scenario.
+    /// Tolerates the long-lasting delays of a scenario: slow links, slow disks and repeated pauses.
     pub fn slow(scenario: &Scenario) -> Self {
-        let [mut links, mut disk, mut pause] = [Nanos::ZERO; 3];
+        let mut link_delay = Nanos::ZERO;
+        let mut disk_delay = Nanos::ZERO;
+        let mut pause = Nanos::ZERO;
         for line in &scenario.plan {
             match &line.action {
-                Action::SlowDown(slow) if slow.what == Component::Links => links = links.max(slow.by),
-                Action::SlowDown(slow) => disk = disk.max(slow.by),
-                Action::Pause(it) if it.fault_duration.flap.is_some() => {
-                    pause = pause.max(it.fault_duration.time.unwrap_or_default())
+                Action::SlowDown(slowdown) if slowdown.component == Component::Links => {
+                    link_delay = link_delay.max(slowdown.delay)
+                }
+                Action::SlowDown(slowdown) => disk_delay = disk_delay.max(slowdown.delay),
+                Action::Pause(fault) if fault.fault_duration.flap.is_some() => {
+                    pause = pause.max(fault.fault_duration.time.unwrap_or_default())
                 }
                 _ => {}
             }
         }
         let (distance, sync) = scenario.sites.slowest();
-        let message = scenario.network.delay.1 + distance + links.times(2);
-        Self::new(scenario, message, scenario.disk.latency.1.max(sync) + disk, pause)
+        let message = scenario.network.delay.1 + distance + link_delay.times(2);
+        Self::new(scenario, message, scenario.disk.latency.1.max(sync) + disk_delay, pause)
     }
 }
 
-/// The disturbances of a run, and the requests that wait for an answer.
+/// The oracle's state: the disturbances of a run, and the requests that wait for a response.
 #[derive(Debug)]
 pub struct Availability {
     tolerance: Tolerance,
@@ -117,7 +124,7 @@ pub struct Availability {
     /// Whether a leader may propose a whole window of no-ops at once. A leader does so to end an epoch, or to let a
     /// member repair an incomplete log.
     may_fill_window: bool,
-    /// When a member last answered a command with its result.
+    /// When a member last responded to a command with its result.
     command_served_at: Time,
     /// The number of members.
     nodes: usize,
@@ -127,7 +134,7 @@ pub struct Availability {
     /// The most recent leader with a phase 2 quorum of followers, and when a check last saw that leader with such a
     /// quorum, or when a fault last halted a leader.
     last_leader: (Option<NodeId>, Time),
-    /// When a check last found no such leader in the healthy set. The bound on answers counts from then.
+    /// When a check last found no such leader in the healthy set. The response bound is measured from this time.
     leaderless_at: Time,
     members: Vec<MemberActivity>,
 }
@@ -151,11 +158,11 @@ struct MemberActivity {
     /// A committed index that the member has yet to apply, and the time on its clock from which it is far behind.
     unapplied: Option<(Index, Time)>,
     is_far_behind: bool,
-    /// Requests without an answer.
+    /// Requests that have not received a response yet.
     waiting: Vec<PendingRequest>,
     /// Whether the member has served a request since the cluster was last checked.
     has_served: bool,
-    /// For each [`RequestKind`]: the refusals since the member last served such a request.
+    /// For each [`RequestKind`]: the rejections since the member last served such a request.
     rejections: [Option<RejectionStreak>; 2],
 }
 
@@ -171,7 +178,7 @@ struct PendingRequest {
     requests_ahead: usize,
 }
 
-/// Consecutive refusals with no long pause between them.
+/// Consecutive rejections with no long pause between them.
 #[derive(Clone, Copy, Debug)]
 struct RejectionStreak {
     first: Time,
@@ -203,7 +210,7 @@ impl Availability {
     pub fn new(scenario: &Scenario) -> Self {
         let nodes = usize::from(scenario.cluster.nodes);
         Self {
-            tolerance: Tolerance::quick(scenario),
+            tolerance: Tolerance::fast(scenario),
             next_check_at: Time::ZERO,
             has_limited_resources: limits_resources(scenario),
             large_batches: BTreeSet::new(),
@@ -218,10 +225,11 @@ impl Availability {
         }
     }
 
-    /// `None` if the scenario has no slow links, disks or processors.
+    /// Creates the variant of the oracle that tolerates the scenario's delays. Returns `None` if the scenario has no
+    /// slow links, disks or CPUs.
     pub fn slow(scenario: &Scenario) -> Option<Self> {
         let tolerance = Tolerance::slow(scenario);
-        (tolerance != Tolerance::quick(scenario)).then(|| Self { tolerance, ..Self::new(scenario) })
+        (tolerance != Tolerance::fast(scenario)).then(|| Self { tolerance, ..Self::new(scenario) })
     }
 
     #[inline(always)]
@@ -259,7 +267,7 @@ impl Availability {
             }
             Kind::Received { to, message, bytes } => {
                 self.observe_catch_up(to, message);
-                self.observe_level(event, to, message);
+                self.observe_feature_level(event, to, message);
                 if bytes >= LARGE_PAYLOAD_BYTES as u64 {
                     self.observe_bulk(message);
                     if self.has_limited_resources {
@@ -317,15 +325,15 @@ impl Availability {
 
     /// Records a request that the member receives.
     fn on_request(&mut self, event: &Event<'_>, id: NodeId, connection: ConnectionId, request: &ClientRequest) {
-        // These requests are not tracked. A watch is answered only when its keys change. An inquiry (`Inquire`) only
-        // asks about the progress of another request, and shares the key of that request.
+        // These requests are not tracked. A watch gets a response only when its keys change. An `Inquire` only queries
+        // the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let key = request.key();
             let kind = RequestKind::of(request);
             let may_use_log =
                 matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::RequestOffer));
             let should_go_elsewhere = self.is_far_behind(event, id) && !is_renewal(event, id, request);
-            let waiting = PendingRequest {
+            let pending = PendingRequest {
                 connection,
                 key,
                 kind,
@@ -333,7 +341,7 @@ impl Availability {
                 since: event.now,
                 requests_ahead: self.queue_length(),
             };
-            self.members[usize::from(id.0)].waiting.push(waiting);
+            self.members[usize::from(id.0)].waiting.push(pending);
         }
     }
 
@@ -366,8 +374,8 @@ impl Availability {
         self.members[usize::from(id.0)].last_transfer_at = now;
     }
 
-    /// Forgets a member's streaks of refusals when it receives a block of a snapshot. The liveness oracle checks that
-    /// the transfer ends.
+    /// Resets a member's streaks of rejections when it receives a chunk of a snapshot. The liveness oracle checks that
+    /// the transfer finishes.
     #[inline]
     fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
@@ -404,8 +412,8 @@ impl Availability {
         self.members.iter().map(|activity| activity.waiting.len()).sum()
     }
 
-    /// Whether the member has yet to answer a request of its gateway.
-    pub fn has_request_of_gateway(&self, id: NodeId) -> bool {
+    /// Whether the member has yet to respond to a request from its own gateway.
+    pub fn has_pending_gateway_request(&self, id: NodeId) -> bool {
         self.members[usize::from(id.0)].waiting.iter().any(|pending| is_gateway(pending.connection))
     }
 
@@ -444,16 +452,16 @@ impl Availability {
             _ => {}
         }
         match arrives_at {
-            Some(at) if at <= now + self.tolerance.message => {}
+            Some(arrival) if arrival <= now + self.tolerance.message => {}
             late => self.disturb_link(from, to, late.unwrap_or(now)),
         }
     }
 
-    /// Marks a member as disturbed if its program is too old to read a message that arrives, or if a peer refuses the
-    /// link because of the program's version. That happens if a member is downgraded just as the cluster's level, which
-    /// decides what features are in use, is raised.
+    /// Marks a member as disturbed if its binary is too old to decode an incoming message, or if a peer rejects the
+    /// link because of the binary's version. That happens if a member is downgraded just as the cluster's feature level
+    /// is raised.
     #[inline]
-    fn observe_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
+    fn observe_feature_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
         let level = event.member(id).level;
         let is_rejected = matches!(message, PeerMessage::Refused { why: LinkRejection::Version, .. });
         if level < SYNTHETIC_FEATURE_LEVEL && (is_rejected || message.feature_level() > level) {
@@ -470,21 +478,21 @@ impl Availability {
         }
     }
 
-    /// Marks the members as disturbed that have waited for a retry on a full disk since the last check. They wait even
-    /// if the disk has space sooner, and a slow or frozen clock extends the wait.
+    /// Marks as disturbed every member that has waited to retry an operation on a full disk since the last check. Such
+    /// a member waits even if the disk has space again sooner, and a slow or frozen clock extends the wait.
     fn observe_disk_retries(&mut self, event: &Event<'_>, now: Time) {
         for id in event.members().map(|member| member.id) {
             let retry_at = &mut self.members[usize::from(id.0)].disk_retry_at;
             if retry_at.is_some() {
-                retry_at.take_if(|at| *at <= event.cluster.local_time(id));
+                retry_at.take_if(|due| *due <= event.cluster.local_time(id));
                 self.disturb(id, now);
             }
         }
     }
 
-    /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
-    /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
-    /// leaders.
+    /// Called before a member is stopped or paused. If the member is a leader, the election bound starts again. This is
+    /// necessary because the periodic check misses a leader that is halted within milliseconds of its election, and a
+    /// large cluster can lose many leaders that way and still have a healthy set.
     fn observe_halt(&mut self, event: &Event<'_>, id: NodeId) {
         if event.member(id).leading.is_some() {
             self.last_leader.1 = event.now;
@@ -503,7 +511,8 @@ impl Availability {
         self.last_leader.1
     }
 
-    /// Members that have been undisturbed since `since`, as have the links among them.
+    /// Returns members that have been undisturbed since `since`, as have the links among them. The search is greedy: it
+    /// removes the member with the most disturbed links until none is left.
     pub fn undisturbed_set(&self, since: Time) -> NodeSet {
         let is_undisturbed = |from: NodeId, to: NodeId| self.is_undisturbed(from, to, since);
         let mut healthy: NodeSet = (0..self.nodes as u8).map(NodeId).filter(|id| is_undisturbed(*id, *id)).collect();
@@ -526,11 +535,11 @@ impl Availability {
     /// still in an earlier epoch or have no vote.
     fn observe_epochs(&mut self, event: &Event<'_>, now: Time) {
         let previous_epoch = self.latest_epoch.0;
-        let running = || event.members().filter_map(|process| Some((process.id, process.node?)));
+        let running = || event.members().filter_map(|member| Some((member.id, member.node?)));
         let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > previous_epoch);
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
         let epoch = latest.as_ref().map_or(previous_epoch, |(epoch, _)| *epoch);
-        // A member with a new disk follows no leader until it has a vote.
+        // A member with a new data directory follows no leader until it has a vote.
         let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || !node.votes();
         let behind = running().filter(|(_, node)| latest.is_some() || is_behind(node));
         for id in behind.map(|(id, _)| id).collect::<NodeSet>().iter() {
@@ -606,7 +615,7 @@ impl Availability {
 
     // ---- Rules.
 
-    /// The unit of the bounds.
+    /// The unit of the bounds (see [`Tolerance::step`]).
     pub fn step(&self) -> Nanos {
         self.tolerance.step
     }
@@ -620,22 +629,22 @@ impl Availability {
         let now = event.now;
         self.next_check_at = now + Nanos(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
         let mut running = Vec::with_capacity(self.nodes);
-        for process in event.members() {
-            let paused_for = now.since(self.members[usize::from(process.id.0)].paused_at);
-            let is_halted = process.paused && paused_for > self.tolerance.pause;
-            let status = process.node.filter(|_| !is_halted).map(|node| node.status());
-            // Nobody is elected before the cluster is bootstrapped.
+        for member in event.members() {
+            let paused_for = now.since(self.members[usize::from(member.id.0)].paused_at);
+            let is_halted = member.paused && paused_for > self.tolerance.pause;
+            let status = member.node.filter(|_| !is_halted).map(|node| node.status());
+            // No leader is elected before the cluster is bootstrapped.
             let is_bootstrapped =
                 |status: &Status| status.view > View::ZERO && status.role != ReportedRole::Bootstrapping;
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
-                && !process.is_impaired
-                && event.scenario.disk.latency.0 + process.disk_delay <= self.tolerance.sync
-                && !event.cluster.is_clock_frozen(process.id)
+                && !member.is_impaired
+                && event.scenario.disk.latency.0 + member.disk_delay <= self.tolerance.sync
+                && !event.cluster.is_clock_frozen(member.id)
                 && !has_backlog;
             if !is_healthy {
-                self.disturb(process.id, now);
+                self.disturb(member.id, now);
             }
             running.extend(status);
         }
@@ -643,7 +652,7 @@ impl Availability {
         self.observe_lag(event);
         self.observe_epochs(event, now);
         self.check_leadership(event, now, &running)?;
-        self.check_unanswered_requests(event, now)
+        self.check_pending_requests(event, now)
     }
 
     fn check_leadership(&mut self, event: &Event<'_>, now: Time, running: &[Status]) -> Verdict {
@@ -673,10 +682,10 @@ impl Availability {
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {}", cited(&state));
             return event.violation(Oracle::Availability, text);
         }
-        // Healthy members need not follow an unhealthy leader, so their time counts only from the last moment at which
-        // a member outside the healthy set was leader.
+        // Healthy members need not follow an unhealthy leader, so their bound is measured from the last time at which a
+        // member outside the healthy set was leader.
         let activity = |id: NodeId| &self.members[usize::from(id.0)];
-        let outsiders = event.members().map(|process| process.id).filter(|id| !healthy.contains(*id));
+        let outsiders = event.members().map(|member| member.id).filter(|id| !healthy.contains(*id));
         let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);
         let last_followed_at = |id: NodeId| activity(id).last_followed_at.max(outsider_led_at);
         if let Some(leader) = leader.filter(|leader| healthy.contains(*leader))
@@ -689,8 +698,8 @@ impl Availability {
         Ok(())
     }
 
-    /// Checks that no request has waited too long for its answer.
-    fn check_unanswered_requests(&mut self, event: &Event<'_>, now: Time) -> Verdict {
+    /// Checks that no request has waited too long for its response.
+    fn check_pending_requests(&mut self, event: &Event<'_>, now: Time) -> Verdict {
         let timeout = self.response_bound(event, self.tolerance.step);
         let failover = timeout + self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - timeout);
@@ -698,7 +707,7 @@ impl Availability {
         if seen_at < now || leader.is_none_or(|leader| !healthy.is_empty() && !healthy.contains(leader)) {
             self.leaderless_at = now;
         }
-        self.mark_served_during_faults(event, healthy, now - timeout);
+        self.cover_served_during_faults(event, healthy, now - timeout);
         let cluster = &event.scenario.cluster;
         let bulk_wait_max = cluster.client_deadline + self.tolerance.step.times(BULK_WAIT_STEPS);
         let may_stay_overloaded = self.commits_one_by_one(event.scenario);
@@ -772,18 +781,18 @@ impl Availability {
         window == 1 && (max_batch == 1 || max_batch_bytes < 2 * (workload.value as usize + 100))
     }
 
-    /// Sets a coverage mark if a healthy member has served a request, although some member or link has been disturbed
-    /// after `since`.
-    fn mark_served_during_faults(&mut self, event: &Event<'_>, healthy: NodeSet, since: Time) {
+    /// Records a coverage point if a healthy member has served a request, although some member or link has been
+    /// disturbed after `since`.
+    fn cover_served_during_faults(&mut self, event: &Event<'_>, healthy: NodeSet, since: Time) {
         let served = self.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
         let has_served = served
             .enumerate()
             .fold(false, |any, (position, has_served)| any | (has_served && healthy.contains(NodeId(position as u8))));
-        let is_disturbed = self.disturbed_until.iter().any(|at| *at > since);
+        let is_disturbed = self.disturbed_until.iter().any(|until| *until > since);
         sometimes!(event.tally(), ServedDuringFaults, has_served && is_disturbed && event.is_safety_phase);
     }
 
-    /// Checks a member's answer to a request, and tracks its refusals.
+    /// Checks a member's response to a request, and tracks its rejections.
     fn check_response(
         &mut self,
         event: &Event<'_>,
@@ -801,11 +810,11 @@ impl Availability {
         let Some(position) = activity.waiting.iter().position(has_response).filter(|_| is_final) else { return Ok(()) };
         let Some(kind) = activity.waiting.remove(position).kind else { return Ok(()) };
         if let RequestKey::Write(..) = response.key() {
-            // One answer serves all attempts of a write on a connection.
+            // One response completes all attempts of a write on a connection.
             activity.waiting.retain(|pending| !has_response(pending));
         }
         let rejections = &mut activity.rejections[kind as usize];
-        // A member that says that it is behind turns clients away, so that counts as an outage too.
+        // A member that reports that it is behind redirects its clients, so such a redirect counts as an outage too.
         let is_behind = || event.cluster.node(id).is_some_and(|node| node.unavailability().is_some());
         match response {
             ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(other) }, .. }
@@ -843,7 +852,8 @@ impl Availability {
         Ok(())
     }
 
-    /// Checks that a disturbance explains why the member has refused every request of this kind since the time `first`.
+    /// Checks that a disturbance explains why the member has rejected every request of this kind since the time
+    /// `first`.
     fn check_rejections(
         &mut self,
         event: &Event<'_>,
@@ -891,7 +901,7 @@ fn is_renewal(event: &Event<'_>, id: NodeId, request: &ClientRequest) -> bool {
     }
 }
 
-/// Whether a refusal means that the cluster is unavailable.
+/// Whether a rejection means that the cluster is unavailable.
 fn is_outage(rejection: &Rejection) -> bool {
     matches!(
         rejection,

@@ -14,15 +14,16 @@ const REQUEST: ClientRequest = ClientRequest {
 
 type Provocation = fn(&mut Availability, &Event<'_>) -> Verdict;
 
-/// The text of the violation in a cluster of three that has run for ten seconds. Some members have just been disturbed.
+/// Runs `provoke` on a cluster of three members at the time of ten seconds, and returns the text of the violation, if
+/// any. The members in `disturbed` have just been disturbed.
 fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
     let mut fixture = Fixture::new("");
     fixture.now = Time::ZERO + Nanos::secs(10);
     let mut oracle = Availability::new(&fixture.scenario);
     disturbed.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Disturbed(NodeId(*id)))).unwrap());
-    let found = provoke(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false })).err()?;
-    assert_eq!(found.oracle, Oracle::Availability);
-    Some(found.text)
+    let violation = provoke(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false })).err()?;
+    assert_eq!(violation.oracle, Oracle::Availability);
+    Some(violation.text)
 }
 
 /// Checks a cluster in which only the first `count` members run, and follow `LEADER`.
@@ -31,13 +32,13 @@ fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict
         let role = if status.node == LEADER { ReportedRole::Leader } else { ReportedRole::Follower };
         Status { role, leader: Some(LEADER), ..status }
     };
-    let running: Vec<_> = event.members().take(count).map(|it| follower(it.node.unwrap().status())).collect();
+    let running: Vec<_> = event.members().take(count).map(|member| follower(member.node.unwrap().status())).collect();
     oracle.check_leadership(event, event.now, &running)
 }
 
 fn never_respond(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
     oracle.on_request(&Event { now: Time::ZERO, ..*event }, id, OPERATOR, &REQUEST);
-    oracle.check_unanswered_requests(event, event.now)
+    oracle.check_pending_requests(event, event.now)
 }
 
 fn keep_rejecting(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
@@ -82,7 +83,7 @@ fn unresponsive_leader_must_be_replaced() {
 }
 
 #[test]
-fn slow_members_get_more_time_but_no_excuse() {
+fn slow_members_get_more_time_but_must_still_elect_a_leader() {
     let mut fixture = Fixture::new("disk latency=5s");
     for (seconds, is_violated) in [(160, false), (170, true)] {
         fixture.now = Time::ZERO + Nanos::secs(seconds);

@@ -1,8 +1,8 @@
 //! Checks the flow control of watches. A client grants each watch *credit*, a number of bytes. A member may send events
 //! only while the watch has credit left.
 //!
-//! The ghost keeps an upper bound on each watch's credit. The ghost adds every grant of credit that a member receives,
-//! even if the member refuses the request. The ghost subtracts only the bytes of the events that the member sends.
+//! The ghost keeps an upper bound on each watch's credit. It adds every grant of credit that a member receives, even if
+//! the member rejects the request, and subtracts only the bytes of the events that the member sends.
 
 use super::PropertyViolation;
 use crate::oracle::Oracle;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub struct Epochs {
     /// One range per epoch, starting at epoch 0.
     ranges: Vec<EpochRange>,
-    /// The changes that operators have asked for.
+    /// The changes that operators have requested, by the digest of their batch.
     requested: BTreeMap<Digest, (Change, Configuration)>,
 }
 
@@ -22,9 +22,9 @@ pub struct EpochRange {
     pub first: Index,
     /// The last index; `None` until the next change is chosen.
     pub last: Option<Index>,
-    pub draft: ConfigurationSpec,
-    /// For each member, in member order, the id of the disk with which it votes. Empty as long as all members vote with
-    /// the disks with which the cluster was bootstrapped.
+    pub spec: ConfigurationSpec,
+    /// For each member, in member order, the id of the data directory with which it votes. Empty as long as all members
+    /// vote with the directories with which the cluster was bootstrapped.
     pub disks: Vec<DataDirectoryId>,
     pub quorums: Quorums,
     /// The digest of the change that has begun the epoch; `None` for the first epoch.
@@ -33,12 +33,12 @@ pub struct EpochRange {
 
 impl EpochRange {
     fn new(first: Index, configuration: &Configuration, disks: Vec<DataDirectoryId>) -> Self {
-        let draft = configuration.spec().clone();
-        Self { first, last: None, draft, disks, quorums: Quorums::new(configuration), change_digest: None }
+        let spec = configuration.spec().clone();
+        Self { first, last: None, spec, disks, quorums: Quorums::new(configuration), change_digest: None }
     }
 
     pub fn lease(&self) -> Option<Lease> {
-        self.draft.lease
+        self.spec.lease
     }
 }
 
@@ -72,7 +72,7 @@ impl Epochs {
         let previous = self.ranges.last_mut().expect("epoch 0 always has a range");
         // A change at an index before `previous.first` belongs to an even earlier epoch, so it cannot end `previous`.
         if epoch.0 as usize == next_epoch && index >= previous.first {
-            let last = Index(index.0 + previous.draft.window - 1);
+            let last = Index(index.0 + previous.spec.window - 1);
             previous.last = Some(last);
             let disks = if disks.is_empty() { &previous.disks } else { disks }.clone();
             self.ranges
@@ -97,8 +97,8 @@ impl Epochs {
 
     /// The range of an epoch that a member refers to. It is a violation if no change to that epoch is chosen.
     pub fn range_of(&self, epoch: Epoch) -> Result<&EpochRange, PropertyViolation> {
-        let found = self.ranges.get(epoch.0 as usize);
-        found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is used, but no change to it is chosen")))
+        let epoch_range = self.ranges.get(epoch.0 as usize);
+        epoch_range.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is used, but no change to it is chosen")))
     }
 
     /// The range of an epoch in which a member proposes or accepts a batch. It is a violation if the range does not

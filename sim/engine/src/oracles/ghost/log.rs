@@ -1,9 +1,9 @@
 //! The true log: everything proposed, accepted and chosen at every index, computed from messages and durable disk
 //! contents.
 //!
-//! A batch is *chosen* at an index once all members of some phase 2 quorum have durably accepted it in the same
-//! view. This is a fact about the past, so later damage to a disk does not undo it. The nodes' own beliefs play no
-//! part here.
+//! A batch is *chosen* at an index once all members of some phase 2 quorum have durably accepted it in the same view.
+//! This is a fact about the past, so later corruption of a disk does not undo it. What the nodes themselves believe
+//! plays no part here.
 
 use super::{PropertyViolation, epochs::Epochs};
 use crate::oracle::Oracle;
@@ -97,7 +97,7 @@ impl Log {
 
     /// The time at which a leader first proposed this batch at `index`.
     pub fn proposed_at(&self, index: Index, digest: Digest) -> Option<Time> {
-        self.slot(index)?.first_proposed.iter().find(|(batch, _)| *batch == digest).map(|(_, at)| *at)
+        self.slot(index)?.first_proposed.iter().find(|(batch, _)| *batch == digest).map(|(_, proposed_at)| *proposed_at)
     }
 
     /// Whether any view has proposed this batch at `index`.
@@ -106,7 +106,9 @@ impl Log {
     }
 
     pub fn was_proposed_in(&self, view: View, index: Index, digest: Digest) -> bool {
-        self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|p| p.view == view && p.digest == digest))
+        self.slot(index).is_some_and(|slot| {
+            slot.proposals.iter().any(|proposal| proposal.view == view && proposal.digest == digest)
+        })
     }
 
     /// The result of executing `index`.
@@ -117,19 +119,24 @@ impl Log {
     /// Whether `node` holds a durable acceptance of this batch in this view.
     pub fn accepted_by(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
         self.slot(index).is_some_and(|slot| {
-            slot.proposals.iter().any(|p| p.view == view && p.digest == digest && p.is_held_by(node))
+            slot.proposals
+                .iter()
+                .any(|proposal| proposal.view == view && proposal.digest == digest && proposal.is_held_by(node))
         })
     }
 
     /// Whether `node` holds a durable acceptance of this batch in any view.
     pub fn holds(&self, node: NodeId, index: Index, digest: Digest) -> bool {
-        self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|p| p.digest == digest && p.is_held_by(node)))
+        self.slot(index).is_some_and(|slot| {
+            slot.proposals.iter().any(|proposal| proposal.digest == digest && proposal.is_held_by(node))
+        })
     }
 
     /// Among the durable acceptances of `node` at `index` in views below `below`, the one with the highest view.
     pub fn accepted(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
-        let acceptances = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
-        acceptances.map(|p| (p.view, p.digest)).max()
+        let acceptances =
+            self.slot(index)?.proposals.iter().filter(|proposal| proposal.view < below && proposal.is_held_by(node));
+        acceptances.map(|proposal| (proposal.view, proposal.digest)).max()
     }
 
     /// The views in which any member has accepted something durably at `index`.
@@ -159,7 +166,7 @@ impl Log {
         may_accept_in: impl Fn(View) -> NodeSet,
     ) -> Result<(), PropertyViolation> {
         let epoch_range = self.epochs.checked_range(view.epoch(), index)?;
-        let limit = self.prefix.plus(epoch_range.draft.window);
+        let limit = self.prefix.plus(epoch_range.spec.window);
         if index > limit {
             let prefix = self.prefix;
             return Err((
@@ -176,7 +183,7 @@ impl Log {
         }
         // A proposal is safe if no other batch can be chosen in a lower view, now or later. Lamport calls this
         // "safe at" a ballot.
-        let conflicts = slot.proposals.iter().filter(|p| p.view < view && p.digest != digest);
+        let conflicts = slot.proposals.iter().filter(|proposal| proposal.view < view && proposal.digest != digest);
         for Proposal { view: below, digest: conflicting, accepted, .. } in conflicts.copied() {
             let acceptors = accepted.union(may_accept_in(below));
             if quorums.phase2(acceptors) {
@@ -278,7 +285,8 @@ impl Log {
             None => view,
         };
         slot.chosen = Some((lowest, digest));
-        if let Some(other) = slot.proposals.iter().find(|p| p.view > lowest && p.digest != digest) {
+        if let Some(other) = slot.proposals.iter().find(|proposal| proposal.view > lowest && proposal.digest != digest)
+        {
             return Err((
                 Oracle::Agreement,
                 format!("{index}: {digest} is chosen in {lowest}, but {} had proposed {}", other.view, other.digest),
@@ -295,8 +303,8 @@ impl Log {
     /// proposed another batch there, or if the proposal is new and another batch is chosen in a lower view.
     fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, PropertyViolation> {
         let slot = self.slot_mut(index)?;
-        if let Some(at) = slot.proposals.iter().position(|p| p.view == view) {
-            let proposal = &mut slot.proposals[at];
+        if let Some(position) = slot.proposals.iter().position(|proposal| proposal.view == view) {
+            let proposal = &mut slot.proposals[position];
             if proposal.digest != digest {
                 return Err((
                     Oracle::Proposal,

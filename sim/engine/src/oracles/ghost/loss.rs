@@ -16,7 +16,8 @@ pub(super) struct Losses {
     /// The members with an incomplete log. The value is the last index that the member durably accepted before its
     /// latest start.
     incomplete: BTreeMap<NodeId, Index>,
-    /// The bound of its loss that each member found at its latest start. Its entries above the bound are checked then.
+    /// For each member, the highest index that may be lost, as found at its latest start. Its entries above that index
+    /// are checked at that start.
     pub(super) bounds: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     stateless: BTreeMap<NodeId, Index>,

@@ -31,24 +31,26 @@ pub struct MemberModel {
     pub recorded_commit_index: Index,
     /// The highest index of a durable acceptance.
     pub accepted: Index,
-    /// The disk id that the member has announced.
+    /// The id of the data directory that the member has announced.
     pub nonce: Option<DataDirectoryId>,
-    /// Whether this disk was added to a running cluster. Such a disk votes only once a configuration change
-    /// makes it a voter.
+    /// Whether this data directory was added to a running cluster. Such a directory votes only once a configuration
+    /// change makes it a voter.
     pub has_joined: bool,
     /// The highest promise implied by any message that the member has sent. After sending that message, the member
     /// must accept nothing in lower views.
     pub promise_sent: View,
-    /// For each reader and epoch: the number of the event at which this member last answered the reader's
+    /// For each reader and epoch: the number of the event at which this member last replied to the reader's
     /// `HighWaterAsk`.
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub heartbeat_acks: BTreeMap<NodeId, (View, u64)>,
-    /// The highest request number sent to a peer by any incarnation on this disk.
+    /// The highest request number sent to a peer by any incarnation with this data directory.
     request_number: u64,
-    /// The highest request number used by the member's earlier disks. Responses to their requests may still arrive.
+    /// The highest request number used with the member's earlier data directories. Responses to those requests may
+    /// still arrive.
     inherited_request_number: Option<u64>,
-    /// The values that stood for an incarnation in the requests of learners, and whether this disk has sent them.
+    /// The values that this member has used in place of an incarnation in its requests as a learner, each with whether
+    /// it was used with the current data directory.
     aliases: BTreeMap<Incarnation, bool>,
     /// The last index covered by the cluster's initial state.
     base: Index,
@@ -78,12 +80,12 @@ pub struct Volatile {
     pub last_led_view: Option<View>,
     /// The commit index at which the member last began to serve as the leader.
     pub window_opened_at: Index,
-    /// The unanswered requests that close a session, keyed by connection and tag.
+    /// The pending requests that close a session, keyed by connection and tag.
     pub closing_sessions: BTreeMap<(ConnectionId, u64), SessionId>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
-    /// All reads that arrived before this event were confirmed while the member led an earlier view. The answers to
-    /// these reads may be sent late, because an answer waits until its client has received earlier answers.
+    /// All reads that arrived before this event were confirmed while the member led an earlier view. The responses to
+    /// these reads may be sent late, because a response waits until its client has received the earlier ones.
     pub reads_confirmed_before: u64,
     /// The latest read index from a leader covers all reads that arrived before this event.
     pub read_index_covers_before: u64,
@@ -91,12 +93,12 @@ pub struct Volatile {
     pub index_request: Option<((Incarnation, u64), Index)>,
     /// For each peer: the incarnation whose `Hello` this member has accepted last.
     pub verified_incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
+    /// Pending reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
     /// read, perhaps in another mode.
     reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,
 }
 
-/// An unanswered read, with the state of the cluster when the read arrived.
+/// A read that has not been served yet, with the state of the cluster when the read arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PendingRead {
     pub mode: ReadMode,
@@ -122,8 +124,8 @@ impl Volatile {
         self.reads.insert((connection, tag, read.at), read);
     }
 
-    /// Records the refusal of a read. If the client has retried the read, the latest copy is removed, because an
-    /// earlier copy may still be answered. If the copies have different modes, it is unknown which one was refused, and
+    /// Records the rejection of a read. If the client has retried the read, the latest copy is removed, because an
+    /// earlier copy may still be served. If the copies have different modes, it is unknown which one was rejected, and
     /// nothing is removed.
     pub fn reject_read(&mut self, connection: ConnectionId, tag: u64) {
         let copies = self.pending_reads(connection, tag);
@@ -132,14 +134,14 @@ impl Volatile {
         }
     }
 
-    /// The unanswered copies of a read, oldest first. An answer may belong to any of them.
+    /// The pending copies of a read, oldest first. A response may belong to any of them.
     pub fn pending_reads(&self, connection: ConnectionId, tag: u64) -> Vec<PendingRead> {
         let range = (connection, tag, 0)..=(connection, tag, u64::MAX);
         self.reads.range(range).map(|(_, read)| *read).collect()
     }
 
-    /// Removes a read that has been answered.
-    pub fn answer_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
+    /// Removes a read that has been served.
+    pub fn complete_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
         self.reads.remove(&(connection, tag, read.at));
     }
 }
@@ -191,8 +193,8 @@ impl MemberModel {
         self.snapshot = base;
     }
 
-    /// The model after the member's disk is replaced by an empty one. Messages that the member sent while it had the
-    /// old disk still count.
+    /// The model after the member's data directory is replaced by an empty one. Messages that the member sent while it
+    /// had the old directory still count.
     pub fn with_new_disk(&self) -> Self {
         let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
         let high_water_sent = high_water_sent.clone();
@@ -210,19 +212,22 @@ impl MemberModel {
         }
     }
 
-    /// Records the number of a request to a peer, and checks that it is above all numbers used with earlier disks. A
-    /// response is matched to its request only by this number and an incarnation, and incarnations start over on each
-    /// new disk. A learner may repeat numbers, under a value that is too high to count starts and that no earlier disk
-    /// has used.
+    /// Records the number of a request to a peer, and checks that it is above all numbers used with earlier data
+    /// directories. That is necessary because a response is matched to its request only by this number and an
+    /// incarnation, and incarnations start over in each new directory.
+    ///
+    /// A learner may repeat numbers. In place of its incarnation it then sends an alias: a value above `u32::MAX`,
+    /// which is too high to be a count of starts. No earlier directory may have used the same alias.
     pub fn record_request_number(
         &mut self,
         (incarnation, number): (Incarnation, u64),
     ) -> Result<(), PropertyViolation> {
         if incarnation.0 > u64::from(u32::MAX) {
             let is_own = *self.aliases.entry(incarnation).or_insert(true);
-            let reused =
-                || (Oracle::Epoch, format!("{} sends a request under the name of its earlier disk", self.node));
-            return is_own.then_some(()).ok_or_else(reused);
+            if is_own {
+                return Ok(());
+            }
+            return Err((Oracle::Epoch, format!("{} sends a request under the name of its earlier disk", self.node)));
         }
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
@@ -320,15 +325,15 @@ impl MemberModel {
         }
     }
 
-    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` is the kind
-    /// of that message.
-    pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), PropertyViolation> {
+    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `message_kind` names that
+    /// message in the text of the violation.
+    pub fn check_promise_durable(&mut self, view: View, message_kind: &str) -> Result<(), PropertyViolation> {
         if view > self.promised {
             let node = self.node;
             let durable = self.promised;
             return Err((
                 Oracle::Promise,
-                format!("{node} sends {what} of {view} while only the promise of {durable} is durable"),
+                format!("{node} sends {message_kind} of {view} while only the promise of {durable} is durable"),
             ));
         }
         self.promise_sent = self.promise_sent.max(view);

@@ -34,7 +34,6 @@ pub(super) struct ReportScope {
 }
 
 impl Ghost {
-    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     pub(super) fn check_message(
         &mut self,
         node: NodeId,
@@ -105,10 +104,13 @@ impl Ghost {
             PeerMessage::HighWaterAsk { nonce, .. } => self.check_request_number(node, *nonce),
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
                 let request = &mut self.members[usize::from(node.0)].volatile.index_request;
-                *request = request.filter(|(last, _)| last == nonce).or(Some((*nonce, self.highest_executed)));
+                // A retransmitted request keeps the index of its first transmission.
+                if request.is_none_or(|(last, _)| last != *nonce) {
+                    *request = Some((*nonce, self.highest_executed));
+                }
                 if *promised > View::ZERO && *promised >= self.promised(node) {
-                    let at = self.event_count;
-                    self.member(node).heartbeat_acks.insert(promised.node, (*promised, at));
+                    let event = self.event_count;
+                    self.member(node).heartbeat_acks.insert(promised.node, (*promised, event));
                 }
                 self.check_request_number(node, *nonce)
             }
@@ -117,7 +119,7 @@ impl Ghost {
             PeerMessage::Forked(prefix) => {
                 Err((Oracle::Agreement, format!("{node} reports a fork at {}", prefix.index)))
             }
-            PeerMessage::Progress(seen) => self.check_incarnation(node, seen.start.incarnation),
+            PeerMessage::Progress(progress) => self.check_incarnation(node, progress.start.incarnation),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { meta } => self.check_snapshot_offer(node, meta),
             PeerMessage::SnapshotChunk { meta, .. } => self.check_snapshot_offer(node, meta),
@@ -192,8 +194,8 @@ impl Ghost {
         view: View,
         checkpoint: Option<(Index, u64)>,
     ) -> Result<(), PropertyViolation> {
-        let at = self.event_count;
-        self.member(node).heartbeat_acks.insert(view.node, (view, at));
+        let event = self.event_count;
+        self.member(node).heartbeat_acks.insert(view.node, (view, event));
         if self.log.epochs().range_of(view.epoch())?.lease().is_some() {
             self.lease_grants.insert((node, view.node), (view, self.now));
         }
@@ -261,9 +263,9 @@ impl Ghost {
         self.check_reported_entries(node, scope, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
-            // Damage can hide the record of an interrupted write from one start, and not from the next (seed
-            // 270104106337 of `protocol`). The ghost never saw that record become durable. But the member does not
-            // vouch for it, and phase 1 only needs it to be a real proposal.
+            // Corruption can hide the record of an interrupted write from one start, but not from the next (seed
+            // 270104106337 of the profile `protocol`). The ghost never saw that record become durable. This is allowed,
+            // because the member does not mark the entry as certain, and phase 1 only needs it to be a real proposal.
             let is_uncertain = entry.index <= promise.lost_through && !entry.certain;
             if entry.committed {
                 self.check_chosen(node, "promises", entry.index, digest)?;
@@ -309,8 +311,8 @@ impl Ghost {
         high: Index,
         commit_index: Index,
     ) -> Result<(), PropertyViolation> {
-        let at = self.event_count;
-        self.member(node).high_water_sent.extend(to.iter().map(|reader| ((reader, epoch), at)));
+        let event = self.event_count;
+        self.member(node).high_water_sent.extend(to.iter().map(|reader| ((reader, epoch), event)));
         if !self.is_voter(node, epoch)? {
             return Err((Oracle::Epoch, format!("{node} answers a quorum read, and has no vote in epoch {epoch}")));
         }
@@ -331,8 +333,8 @@ impl Ghost {
         }
     }
 
-    /// Checks that a forwarded change gets only one answer in the whole cluster. Otherwise a refusal would not be
-    /// final.
+    /// Checks that a forwarded configuration change gets only one reply in the whole cluster. Otherwise a rejection
+    /// would not be final.
     fn check_change_response(
         &mut self,
         node: NodeId,
@@ -340,7 +342,7 @@ impl Ghost {
         nonce: (Incarnation, u64),
     ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Proposal);
-        if to.difference(self.rejected_members).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
+        if to.difference(self.rejected_members).iter().all(|follower| self.replied_changes.insert((follower, nonce))) {
             return Ok(());
         }
         Err((Oracle::Proposal, format!("{node} answers a change for the second time; {to} forwarded it")))
@@ -379,8 +381,8 @@ impl Ghost {
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
                 self.checks.count(Oracle::Once);
-                // Once the session table has no room to cache long replies, a repeated request gets the brief form of
-                // its reply, which is not compared.
+                // Once the session table has no capacity left to cache long replies, a repeated request gets only a
+                // summary of its reply, which is not compared.
                 let reply_hash = (!matches!(Reply::decode(payload), Ok(Reply::Summary(_)))).then(|| xxh3_64(payload));
                 let Some(effect) = self.effects.get_mut(&(*session, *sequence)) else {
                     return Err((
@@ -408,8 +410,8 @@ impl Ghost {
         }
     }
 
-    /// Checks the answer to a read. A client may send the same read several times, so the answer must be valid for at
-    /// least one of the unanswered copies, in the read mode of that copy.
+    /// Checks the response to a read. A client may send the same read several times, so the response must be valid for
+    /// at least one of the pending copies, in the read mode of that copy.
     fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Read);
         self.check_state_present(node, Oracle::Read, "answers a read")?;
@@ -429,7 +431,7 @@ impl Ghost {
                     .or_else(|error| self.check_read_index_read(node, read).map_err(|_| error)),
             };
             if result.is_ok() {
-                self.member(node).volatile.answer_read(connection, tag, read);
+                self.member(node).volatile.complete_read(connection, tag, read);
                 return Ok(());
             }
             last_failure = Some(result);
@@ -438,7 +440,7 @@ impl Ghost {
         last_failure.unwrap_or_else(|| Err(unrequested()))
     }
 
-    /// A node that answers a linearizable read must have executed everything that any member had executed when the read
+    /// A node that serves a linearizable read must have executed everything that any member had executed when the read
     /// arrived.
     fn check_read_is_current(&self, node: NodeId, read: PendingRead) -> Result<(), PropertyViolation> {
         let applied = self.members[usize::from(node.0)].volatile.applied;
@@ -466,8 +468,8 @@ impl Ghost {
                 continue;
             }
             let has_reported = |id: &NodeId| {
-                let at = self.members[usize::from(id.0)].high_water_sent.get(&(node, epoch));
-                *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > read.at)
+                let sent_at = self.members[usize::from(id.0)].high_water_sent.get(&(node, epoch));
+                *id == node && !self.losses.is_incomplete(node) || sent_at.is_some_and(|sent_at| *sent_at > read.at)
             };
             reported = self.machines.iter().filter(has_reported).collect();
             if epoch_range.quorums.phase1(reported) {
@@ -486,20 +488,20 @@ impl Ghost {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
         };
         let Volatile { lease_used_at, reads_confirmed_before, .. } = &self.members[usize::from(node.0)].volatile;
-        if lease_used_at.is_some_and(|at| at >= read.at) || read.at < *reads_confirmed_before {
+        if lease_used_at.is_some_and(|used_at| used_at >= read.at) || read.at < *reads_confirmed_before {
             return Ok(());
         }
         let follows = |id: &NodeId| {
             let last = self.members[usize::from(id.0)].heartbeat_acks.get(&node);
-            *id == node || last.is_some_and(|(acked_view, at)| *acked_view == view && *at > read.at)
+            *id == node || last.is_some_and(|(acked_view, acked_at)| *acked_view == view && *acked_at > read.at)
         };
         let followers: NodeSet = self.machines.iter().filter(follows).collect();
         if self.log.epochs().range_of(view.epoch())?.quorums.phase2(followers) {
             return Ok(());
         }
-        let why =
+        let text =
             format!("{node} answers a read in {view}, but only {followers} followed that view after the read arrived");
-        Err((Oracle::Read, why))
+        Err((Oracle::Read, text))
     }
 
     /// The highest event number such that every member of some phase 2 quorum has acknowledged `node` in `view` at that
@@ -507,14 +509,19 @@ impl Ghost {
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, PropertyViolation> {
         let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),
-            Some((acked_view, at)) if *acked_view == view => Some(*at),
+            Some((acked_view, ack_event)) if *acked_view == view => Some(*ack_event),
             _ => None,
         };
         let quorums = &self.log.epochs().range_of(view.epoch())?.quorums;
         let acks: Vec<(NodeId, u64)> = self.machines.iter().filter_map(|id| Some((id, acked_at(&id)?))).collect();
-        let acked_since =
-            |event: u64| acks.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
-        Ok(acks.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(acked_since(*at))).max())
+        let acked_since = |event: u64| {
+            acks.iter().filter(|(_, ack_event)| *ack_event >= event).map(|(id, _)| *id).collect::<NodeSet>()
+        };
+        Ok(acks
+            .iter()
+            .map(|(_, ack_event)| *ack_event)
+            .filter(|ack_event| quorums.phase2(acked_since(*ack_event)))
+            .max())
     }
 
     /// Before a member leads another view, records which reads were confirmed in its previous view.
@@ -528,7 +535,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks and records a leader's answer to read index requests. The answer covers reads that had arrived before a
+    /// Checks and records a leader's reply to read index requests. The reply covers reads that had arrived before a
     /// phase 2 quorum last acknowledged the leader, or before the leader last relied on its lease.
     fn check_read_index(
         &mut self,
@@ -541,8 +548,8 @@ impl Ghost {
         let Some(view) = self.member(node).volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
         };
-        // The read index must cover the entries that the leader recovered. They may hold writes that another leader
-        // answered before the read arrived.
+        // The read index must cover the entries that the leader recovered, because they may hold writes that another
+        // leader acknowledged to a client before the read arrived.
         let opened_at = self.member(node).volatile.window_opened_at;
         if index < opened_at {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index}; {view} began at {opened_at}")));
@@ -561,8 +568,9 @@ impl Ghost {
         Ok(())
     }
 
-    /// A confirmed read index covers what was `executed` before the read. The last index of the leader's epoch is
-    /// enough, because a read that waits for it is confirmed again.
+    /// Checks that a confirmed read index is at least `executed`, the highest index that any member had executed before
+    /// the read. The last index of the leader's epoch is enough too, because a read that waits for that index is
+    /// confirmed again in the next epoch.
     pub(super) fn check_index_is_current(
         &self,
         node: NodeId,

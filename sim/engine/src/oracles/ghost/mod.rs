@@ -1,8 +1,8 @@
 //! The ghost: an omniscient model of the cluster that checks the protocol's invariants after every event.
 //!
 //! The ghost sees the messages that leave a node ([`messages`]), the durable contents of its disk, and its trace events
-//! ([`notes`]). From durable acceptances alone it computes which batches are *chosen* ([`log`]). From those and from
-//! each member's durable promises ([`member`]) it decides whether a node's action is allowed ([`rules`], [`loss`],
+//! ([`node_events`]). From durable acceptances alone it computes which batches are *chosen* ([`log`]). From those and
+//! from each member's durable promises ([`member`]) it decides whether a node's action is allowed ([`rules`], [`loss`],
 //! [`time`]). The ghost never looks inside a node, so a node that is wrong about its own state cannot mislead the
 //! ghost. It also sees the inputs of each node, and checks that they justify its steps ([`conduct`]).
 //!
@@ -10,8 +10,8 @@
 //! the first violation is kept, because later ones follow from it.
 //!
 //! A chosen batch stays chosen for the ghost even if a fault destroys copies of it, because being chosen is a fact
-//! about the past. Likewise, detectable damage to a disk does not change the ghost's model. The node has to report the
-//! damaged entry as unknown, and the ghost checks that it does.
+//! about the past. Likewise, detectable corruption of a disk does not change the ghost's model. The node has to report
+//! the corrupted entry as unknown, and the ghost checks that it does.
 
 mod conduct;
 mod credit;
@@ -59,9 +59,9 @@ type PropertyViolation = (Oracle, String);
 struct Effect {
     index: Index,
     position: u32,
-    /// The revision in the replies; `None` until the client is answered.
+    /// The revision in the replies; `None` until the client gets its first reply.
     revision: Option<Revision>,
-    /// The hash of the full reply; `None` until the client gets that reply. (A retry may get only a brief form.)
+    /// The hash of the full reply; `None` until the client gets that reply. (A retry may get only a summary.)
     reply_hash: Option<u64>,
 }
 
@@ -106,16 +106,17 @@ pub struct Ghost {
     closed_sessions: BTreeMap<SessionId, Index>,
     /// For each index: the metadata of the first durable snapshot at that index, in each encoding.
     snapshot_metas: BTreeMap<Index, Vec<SnapshotMeta>>,
-    /// In an upgrade of a type, each of the two programs encodes a state in its own way.
+    /// How many different encodings of one state are allowed. During an upgrade of a typed service, the old and the new
+    /// binary each encode the state in their own way.
     pub(crate) snapshot_encodings: usize,
     /// The highest index executed anywhere.
     highest_executed: Index,
     timestamps: Timestamps,
     losses: Losses,
     credits: Credits,
-    /// The configuration changes that a follower has forwarded and a leader has answered. Each is identified by the
-    /// follower and the request's nonce.
-    answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
+    /// The configuration changes that a follower has forwarded and to which a leader has replied. Each is identified by
+    /// the follower and the request's nonce.
+    replied_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
     event_count: u64,
     /// Maps events to actions of the proved model. Present if the oracle `refinement` is on.
@@ -141,7 +142,7 @@ impl Ghost {
             conduct: machines.iter().map(|_| None).collect(),
             rollback_points: Vec::new(),
             rejected_members: NodeSet::EMPTY,
-            answered_changes: BTreeSet::new(),
+            replied_changes: BTreeSet::new(),
             leader_incarnations: BTreeMap::new(),
             effects: BTreeMap::new(),
             closed_sessions: BTreeMap::new(),
@@ -188,8 +189,8 @@ impl Ghost {
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.
-    pub fn on_clock_jump(&mut self, by: Nanos) {
-        self.total_clock_jump = self.total_clock_jump + by;
+    pub fn on_clock_jump(&mut self, jump: Nanos) {
+        self.total_clock_jump = self.total_clock_jump + jump;
     }
 
     /// The first violation.
@@ -242,17 +243,18 @@ impl Ghost {
 
     /// The members of the last epoch.
     pub fn last_members(&self) -> &[NodeId] {
-        &self.log.epochs().last_range().draft.members
+        &self.log.epochs().last_range().spec.members
     }
 
-    /// Whether the disk of `node` was a voter but has no vote in the last epoch, so that the node must eventually stop.
+    /// Whether the data directory of `node` was a voter but has no vote in the last epoch, so that the node must
+    /// eventually exit.
     pub fn is_removed(&self, node: NodeId) -> bool {
         let member = &self.members[usize::from(node.0)];
         let has_voted = !member.has_joined || member.promise_sent > View::ZERO;
         has_voted && self.is_voter(node, self.last_epoch()) == Ok(false)
     }
 
-    /// Checks a member that stops because it has no vote in `epoch`.
+    /// Checks a member that exits because it has no vote in `epoch`.
     pub fn on_leave(&mut self, now: Time, node: NodeId, epoch: Epoch) {
         let result = self.check_removal(node, epoch);
         self.record_violation(now, result);
@@ -305,8 +307,8 @@ impl Ghost {
 
     /// Discards a member's rollback point. If `rolls_back` is set, the member first returns to that state.
     pub fn resolve_rollback(&mut self, node: NodeId, rolls_back: bool) {
-        let Some(found) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
-        let (member, log) = self.rollback_points.swap_remove(found);
+        let Some(position) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
+        let (member, log) = self.rollback_points.swap_remove(position);
         if rolls_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
@@ -316,27 +318,28 @@ impl Ghost {
         }
     }
 
-    /// Records that an empty disk replaces this member's disk. Messages that the old disk has sent still count.
+    /// Records that an empty disk replaces this member's disk. Messages that the member sent with the old disk still
+    /// count.
     pub fn on_disk_replaced(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rejected_members.remove(node);
         self.log.forget_all(node);
-        let new = self.member(node).with_new_disk();
-        *self.member(node) = new;
+        let replacement = self.member(node).with_new_disk();
+        *self.member(node) = replacement;
         if let Some(mapping) = &mut self.mapping {
             mapping.on_disk_replaced(node);
         }
     }
 
-    /// Called when damaged bytes of a disk become intact again, so that lost records may reappear. The proved model has
-    /// no such step, so the oracle `refinement` stops checking this run.
+    /// Called when corrupted bytes of a disk become intact again, so that lost records may reappear. The proved model
+    /// has no such step, so the oracle `refinement` stops checking this run.
     pub fn on_disk_made_readable(&mut self) {
         if let Some(mapping) = &mut self.mapping {
             mapping.end();
         }
     }
 
-    /// Whether a member's disk joined the cluster after the bootstrap.
+    /// Whether a member's data directory joined the cluster after the bootstrap.
     pub fn has_joined(&self, node: NodeId) -> bool {
         self.members[usize::from(node.0)].has_joined
     }
@@ -371,7 +374,7 @@ impl Ghost {
             return;
         }
         self.event_count += 1;
-        self.refine(now, node, |mapping| mapping.on_durable(node, fact));
+        self.pass_to_refinement(now, node, |mapping| mapping.on_durable(node, fact));
         let result = match *fact {
             Fact::Identity(ref identity) => {
                 let result = self.check_epoch_entry(node, identity);
@@ -383,8 +386,8 @@ impl Ghost {
             Fact::Committed { index, digest } => {
                 let result = self.check_chosen(node, "records", index, digest);
                 if result.is_ok() {
-                    let at = self.event_count;
-                    self.member(node).commit(index, digest, at);
+                    let event = self.event_count;
+                    self.member(node).commit(index, digest, event);
                 }
                 result
             }
@@ -405,7 +408,7 @@ impl Ghost {
         if self.rejected_members.contains(node) {
             return;
         }
-        self.refine(now, node, |mapping| mapping.on_restart(node, recovered));
+        self.pass_to_refinement(now, node, |mapping| mapping.on_restart(node, recovered));
         self.checks.count(Oracle::Recovery);
         self.losses.bounds.insert(node, recovered.lost_through);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
@@ -453,10 +456,10 @@ impl Ghost {
         self.check_conduct(now, node, |conduct, epochs| conduct.on_input(local_time, input, epochs));
     }
 
-    /// Checks all outputs of that step, including those that a crash will prevent.
+    /// Checks all outputs of the step that [`Self::on_input`] began, including those that a crash will prevent.
     pub fn on_outputs(&mut self, now: Time, node: NodeId, outputs: &[Output]) {
         self.check_conduct(now, node, |conduct, epochs| {
-            outputs.iter().try_for_each(|it| conduct.on_output(it, epochs))
+            outputs.iter().try_for_each(|output| conduct.on_output(output, epochs))
         });
     }
 
@@ -486,7 +489,7 @@ impl Ghost {
             return;
         }
         self.now = now;
-        self.refine(now, node, |mapping| mapping.on_send(node, to, message));
+        self.pass_to_refinement(now, node, |mapping| mapping.on_send(node, to, message));
         let result = self.check_message(node, to, message);
         self.record_violation(now, result);
     }
@@ -523,7 +526,7 @@ impl Ghost {
         }
         if let (Some(_), ClientResponse::Read { tag, .. }) = (&self.mapping, response) {
             let copies = self.member(node).volatile.pending_reads(connection, *tag);
-            self.refine(now, node, |mapping| mapping.on_read_served(node, &copies));
+            self.pass_to_refinement(now, node, |mapping| mapping.on_read_served(node, &copies));
         }
         let result =
             self.check_reply(node, connection, response).and(self.credits.on_reply(node, connection, response));
@@ -536,7 +539,7 @@ impl Ghost {
             return;
         }
         self.now = now;
-        self.refine(now, node, |mapping| mapping.on_node_event(node, node_event));
+        self.pass_to_refinement(now, node, |mapping| mapping.on_node_event(node, node_event));
         let result = self.check_node_event(now, node, node_event);
         self.record_violation(now, result);
     }
@@ -547,7 +550,7 @@ impl Ghost {
 
     /// Passes an event of `node` to the oracle `refinement`, if that is on.
     #[inline(always)]
-    fn refine(&mut self, time: Time, node: NodeId, event: impl FnOnce(&mut Mapping) -> Checked) {
+    fn pass_to_refinement(&mut self, time: Time, node: NodeId, event: impl FnOnce(&mut Mapping) -> Checked) {
         if let Some(mapping) = &mut self.mapping
             && self.violation.is_none()
             && mapping.begin_event(self.event_count)

@@ -128,8 +128,8 @@ impl Ghost {
     }
 
     /// A member must not accept an earlier incarnation of a peer after a later one, because the earlier incarnation may
-    /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over on a new
-    /// disk, so the check skips a peer whose disk joined after the bootstrap.
+    /// run on an old copy of the peer's disk, which lacks the peer's latest promises. Incarnations start over in a new
+    /// data directory, so the check skips a peer whose directory joined after the bootstrap.
     fn check_verified(
         &mut self,
         node: NodeId,

@@ -32,16 +32,17 @@ impl Quorums {
     pub fn new(configuration: &Configuration) -> Self {
         let is_reader = |id: &NodeId| configuration.spec().roles.get(id) == Some(&ConfiguredRole::Reader);
         let voters: NodeSet = configuration.members().iter().copied().filter(|id| !is_reader(id)).collect();
-        let n = voters.len();
-        let more_than_half = n / 2 + 1;
+        let voter_count = voters.len();
+        let more_than_half = voter_count / 2 + 1;
         let (phase2, phase1) = match &configuration.spec().quorum {
             QuorumSpec::Majority => (Rule::AtLeast(more_than_half), Rule::AtLeast(more_than_half)),
-            QuorumSpec::NonStrictMajority => (Rule::AtLeast(n.div_ceil(2)), Rule::AtLeast(more_than_half)),
-            QuorumSpec::AllIn => (Rule::AtLeast(n), Rule::AtLeast(1)),
-            QuorumSpec::OneIn => (Rule::AtLeast(1), Rule::AtLeast(n)),
-            QuorumSpec::Fixed(k) => {
-                let k = usize::try_from(*k).expect("a valid configuration has a positive quorum size");
-                (Rule::AtLeast(k), Rule::AtLeast(n + 1 - k))
+            QuorumSpec::NonStrictMajority => (Rule::AtLeast(voter_count.div_ceil(2)), Rule::AtLeast(more_than_half)),
+            QuorumSpec::AllIn => (Rule::AtLeast(voter_count), Rule::AtLeast(1)),
+            QuorumSpec::OneIn => (Rule::AtLeast(1), Rule::AtLeast(voter_count)),
+            QuorumSpec::Fixed(phase2_size) => {
+                let phase2_size =
+                    usize::try_from(*phase2_size).expect("a valid configuration has a positive quorum size");
+                (Rule::AtLeast(phase2_size), Rule::AtLeast(voter_count + 1 - phase2_size))
             }
             QuorumSpec::Weighted { weights, phase2, phase1 } => {
                 let weights: Vec<u64> = weights.iter().copied().map(u64::from).collect();
@@ -111,13 +112,13 @@ mod tests {
 
     #[test]
     fn quorums_match_the_core_crate_for_up_to_six_members() {
-        for n in 1..=6_u8 {
-            let members: Vec<NodeId> = (0..n).map(NodeId).collect();
-            let fixed = (1..=i64::from(n)).map(QuorumSpec::Fixed);
+        for member_count in 1..=6_u8 {
+            let members: Vec<NodeId> = (0..member_count).map(NodeId).collect();
+            let fixed = (1..=i64::from(member_count)).map(QuorumSpec::Fixed);
             let named = [QuorumSpec::Majority, QuorumSpec::NonStrictMajority, QuorumSpec::AllIn, QuorumSpec::OneIn];
             for quorum in fixed.chain(named) {
-                let draft = ConfigurationSpec { members: members.clone(), quorum, ..Default::default() };
-                assert_matches_core(&Configuration::new(draft).unwrap());
+                let spec = ConfigurationSpec { members: members.clone(), quorum, ..Default::default() };
+                assert_matches_core(&Configuration::new(spec).unwrap());
             }
         }
     }

@@ -41,36 +41,37 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent. `what` is the
-    /// kind of the message.
+    /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent. `message_kind`
+    /// names that message in the text of the violation.
     pub(super) fn check_promise_durable(
         &mut self,
         node: NodeId,
         view: View,
-        what: &str,
+        message_kind: &str,
     ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Promise);
         if !self.is_voter(node, view.epoch())? {
             return Err((
                 Oracle::Epoch,
-                format!("{node} sends {what} of {view}, but its disk has no vote in that epoch"),
+                format!("{node} sends {message_kind} of {view}, but its disk has no vote in that epoch"),
             ));
         }
-        self.member(node).check_promise_durable(view, what)
+        self.member(node).check_promise_durable(view, message_kind)
     }
 
-    /// Whether the disk of `node` votes in this epoch.
+    /// Whether the current data directory of `node` votes in this epoch.
     pub(super) fn is_voter(&self, node: NodeId, epoch: Epoch) -> Result<bool, PropertyViolation> {
         let member = &self.members[usize::from(node.0)];
-        let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
-        let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
-        // If the epoch lists no disks, or this disk has not announced its nonce yet, the disk votes only if it took
-        // part in the bootstrap. A disk that joined later is not listed in any epoch until it has announced its nonce.
-        Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(disk, nonce)| nonce == *disk))
+        let EpochRange { spec, disks, .. } = self.log.epochs().range_of(epoch)?;
+        let Some(position) = spec.members.iter().position(|id| *id == node) else { return Ok(false) };
+        // If the epoch lists no data directories, or this directory has not announced its id yet, the directory votes
+        // only if it took part in the bootstrap. A directory that joined later is not listed in any epoch until it has
+        // announced its id.
+        Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(voting_id, own_id)| own_id == *voting_id))
     }
 
-    /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`,
-    /// and the member's disk must have no vote in `epoch`.
+    /// Checks that a member may exit permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`, and
+    /// the member's data directory must have no vote in `epoch`.
     pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().range_of(epoch)?.first;
@@ -83,8 +84,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a removed disk does not regain its vote in `epoch`. The member with that disk might have stopped
-    /// permanently, so no later epoch may count on its vote.
+    /// Checks that a removed data directory does not regain its vote in `epoch`. The member with that directory might
+    /// have exited permanently, so no later epoch may count on its vote.
     fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), PropertyViolation> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -145,11 +146,12 @@ impl Ghost {
         }
     }
 
-    /// Checks that `commit_index` is within the chosen prefix. `what` says where `node` uses it, for the error text.
+    /// Checks that `commit_index` is within the chosen prefix. `usage` says where `node` uses it, for the text of the
+    /// violation.
     pub(super) fn check_commit_index(
         &mut self,
         node: NodeId,
-        what: &str,
+        usage: &str,
         commit_index: Index,
     ) -> Result<(), PropertyViolation> {
         self.checks.count(Oracle::Floor);
@@ -159,7 +161,7 @@ impl Ghost {
         }
         Err((
             Oracle::Floor,
-            format!("{node} ({what}) has commit index {commit_index}; the chosen prefix ends at {prefix}"),
+            format!("{node} ({usage}) has commit index {commit_index}; the chosen prefix ends at {prefix}"),
         ))
     }
 
@@ -172,7 +174,10 @@ impl Ghost {
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
         let known = self.snapshot_metas.entry(index).or_default();
-        if known.iter().all(|it| it.length != meta.length || it.block == meta.block && it.checksum != meta.checksum) {
+        if known
+            .iter()
+            .all(|other| other.length != meta.length || other.block == meta.block && other.checksum != meta.checksum)
+        {
             known.push(meta);
         }
         if known.len() > self.snapshot_encodings {
@@ -270,10 +275,11 @@ impl Ghost {
             return Ok(());
         }
         self.checks.count(Oracle::Epoch);
-        let EpochRange { first, draft, disks, .. } = self.log.epochs().range_of(epoch)?.clone();
-        let entered = identity.entered.as_deref().map(|EnteredEpoch { first, draft, disks, .. }| (first, draft, disks));
+        let EpochRange { first, spec, disks, .. } = self.log.epochs().range_of(epoch)?.clone();
+        let entered =
+            identity.entered.as_deref().map(|EnteredEpoch { first, draft: spec, disks, .. }| (first, spec, disks));
         self.check_no_removed_disk_votes(epoch)?;
-        if entered != Some((&first, &draft, &disks)) {
+        if entered != Some((&first, &spec, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with the wrong configuration")));
         }
         let snapshot = self.member(node).snapshot;
@@ -359,7 +365,10 @@ impl Ghost {
         let duration = min_lease_duration(lease);
         let is_bound = |id: &NodeId| {
             let grant = self.lease_grants.get(&(*id, node));
-            *id == node || grant.is_some_and(|(acked, at)| *acked == view && self.now.since(*at) <= duration)
+            *id == node
+                || grant.is_some_and(|(acked_view, granted_at)| {
+                    *acked_view == view && self.now.since(*granted_at) <= duration
+                })
         };
         let bound_members: NodeSet = self.machines.iter().filter(is_bound).collect();
         if quorums.phase2(bound_members) {

@@ -1,5 +1,4 @@
-//! Checks of log time: the timestamps (*stamps*) that leaders assign to batches, how fast they advance, and when
-//! sessions expire.
+//! Checks of log time: the timestamps that leaders assign to batches, how fast they advance, and when sessions expire.
 //!
 //! A new leader must continue from the log time that results from executing all recovered entries. A faulty leader
 //! might start from another time, or add a long pause to log time all at once. The replicas would still agree, so
@@ -13,7 +12,7 @@ use std::collections::BTreeMap;
 /// Slack for log time. A node's clock never returns the same time twice, so each repeated reading adds a nanosecond.
 const TIMESTAMP_SLACK_NANOS: u64 = 1_000_000;
 
-/// Known stamps, and the latest activity of sessions.
+/// The known timestamps, and the latest activity of sessions.
 #[derive(Debug, Default)]
 pub(super) struct Timestamps {
     /// Log time after the highest index executed anywhere.
@@ -31,25 +30,29 @@ pub(super) struct Timestamps {
     pub(super) restored_start: Option<(Index, u64)>,
 }
 
-/// The log time that the leader of one view may issue.
+/// Tracks how much log time the leader of one view may issue. Log time may advance only by the leader's *working time*,
+/// which leaves out long periods in which the leader could not commit.
 #[derive(Debug, Default)]
 struct ViewTimestamps {
-    /// The index and time of the latest stamp. At first, those at which the leader took over.
+    /// The index and value of the latest timestamp. Initially, the commit index and log time at which the leader took
+    /// over.
     last: (Index, Time),
-    /// When the leader last committed something, or was awake with nothing to commit.
+    /// When the leader last committed something, or was active with nothing to commit.
     worked_at: Time,
-    /// The sum of the times between those moments, each cut to one step.
+    /// The sum of the intervals between the updates of `worked_at`. Each interval counts for at most one step:
+    /// [`Ghost::step_max`], or `slow_step` if that is longer.
     working_time: Nanos,
     last_proposed: Index,
-    /// The working time and the slow step at each proposal that has not been sent.
+    /// For each proposal that has not been sent yet: the values of `working_time` and `slow_step` when it was made.
     proposals: BTreeMap<Index, (Nanos, Nanos)>,
     /// The proposals above the leader's commit index: when each was made, and whether it is committed.
     in_flight: BTreeMap<Index, (Time, bool)>,
-    /// The end of the first slow commit since the last quick one.
+    /// When the first slow commit since the last fast one completed. A commit is slow if it takes more than one step.
     slow_since: Option<Time>,
-    /// The latency of the last commit, if it is slow and one stall cannot explain that. Otherwise zero.
+    /// The latency of the last commit, if that commit was slow and was proposed after `slow_since`, so that a single
+    /// stall cannot explain it. Otherwise zero.
     slow_step: Nanos,
-    /// The stamp that lagged most behind the working time, and the working time at its proposal.
+    /// The timestamp that lagged most behind the working time, and the working time at its proposal.
     baseline: (Time, Nanos),
 }
 
@@ -100,13 +103,13 @@ impl Timestamps {
 }
 
 impl Ghost {
-    /// Begins to check the stamps of `view`. The view's leader has executed everything up to `commit_index`, and issues
-    /// stamps from now on.
+    /// Begins to check the timestamps of `view`. The view's leader has executed everything up to `commit_index`, and
+    /// issues timestamps from now on.
     pub(super) fn begin_log_time_checks(&mut self, view: View, commit_index: Index) {
         let start_time = if commit_index == Index::ZERO {
             Some(Time::ZERO)
         } else {
-            self.log.outcome(commit_index).map(|it| it.log_time)
+            self.log.outcome(commit_index).map(|outcome| outcome.log_time)
         };
         if let Some(start_time) = start_time {
             let last = (commit_index, start_time);
@@ -117,7 +120,7 @@ impl Ghost {
         }
     }
 
-    /// How much of a period without commits may count as log time, while commits are quick.
+    /// How much of a period without commits may count as log time, while commits are fast.
     fn step_max(&self) -> Nanos {
         TIMESTAMP_STEP_MAX.max(self.options.heartbeat.times(2))
     }
@@ -142,6 +145,7 @@ impl Ghost {
         self.timestamps.views.insert(view, timestamps);
     }
 
+    /// Adds the time since `worked_at`, but at most one step, to the working time of the leader of `view`.
     fn record_work(&mut self, view: View) {
         let Some(timestamps) = self.timestamps.views.get(&view) else { return };
         let step = self.step_max().max(timestamps.slow_step);
@@ -152,8 +156,8 @@ impl Ghost {
         });
     }
 
-    /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
-    /// stamp, and may exceed it by the working time between them, and one step.
+    /// Checks the timestamp of a batch that is sent for the first time in `view`. It must not be below an earlier
+    /// timestamp, and may exceed that one by at most the working time between the two, plus one step.
     pub(super) fn check_timestamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), PropertyViolation> {
         let step = self.step_max();
         let (Some(timestamp), Some(timestamps)) = (batch.timestamp(), self.timestamps.views.get_mut(&view)) else {
@@ -209,7 +213,7 @@ impl Ghost {
         let baseline = *self.timestamps.baseline.get_or_insert(sample);
         let real = sample.real.since(baseline.real);
         let log = log_time.since(baseline.log);
-        // If the batch's stamp was ignored, log time equals that of the previous batch and needs no check.
+        // If the batch's timestamp was ignored, log time equals that of the previous batch and needs no check.
         if log_time > before && log > self.max_clock_advance(real) {
             let clocks = self.describe_clocks();
             return Err((Oracle::LogTime, format!("{node} at {index}: {log} of log time in {real}, with {clocks}")));
@@ -217,7 +221,7 @@ impl Ghost {
         if sample.is_further_behind(&baseline) {
             self.timestamps.baseline = Some(sample);
         }
-        self.check_expirations(node, &sample, self.log.epochs().range_at_index(index).draft.session_ttl)
+        self.check_expirations(node, &sample, self.log.epochs().range_at_index(index).spec.session_ttl)
     }
 
     /// The most that any clock of the cluster can advance during the real time `real`.

@@ -2,14 +2,14 @@
 //!
 //! | oracle | holds if |
 //! | --- | --- |
-//! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
+//! | `stability` | load alone causes no election, and expires no session or lease that its owner refreshes |
 //! | `goodput` | under steady overload, the goodput is at least half of the bottleneck's rate |
 //! | `resumption` | service resumes within [`RESUME_TIMEOUTS`] election timeouts plus twice the backlog's drain time |
 //! | `amplification` | a leader logs a large request once, and no link carries more than a few copies of the requests |
 //! | `memory` | no send buffer overflows, and under steady overload a leader adds no writes to a long queue |
 //!
 //! Goodput counts only the writes that are executed before their clients time out. The *bottleneck* is the link, disk
-//! or processor that limits a leader's writes. Every *rate* is in bytes per second.
+//! or CPU that limits a leader's writes. Every *rate* is in bytes per second.
 //!
 //! These oracles apply to runs that have a `load` line, and whose links and disks have no random faults. After a fault
 //! of the plan, the cluster gets time to settle. Then the rules on elections, goodput and queues hold again, even if a
@@ -64,7 +64,7 @@ pub struct Overload {
     /// Whether something other than load has disturbed the cluster: a fault has acted, or a throttled disk or link has
     /// caused an election.
     has_other_disturbance: bool,
-    /// Until the cluster has settled after the latest disturbance.
+    /// `Some` from a disturbance until the cluster has settled again.
     settling: Option<Settling>,
     /// The most recent view whose leader began to accept requests (`NodeEvent::WindowOpened`), and when that happened.
     leader_view: Option<(View, Time)>,
@@ -79,7 +79,7 @@ pub struct Overload {
     load: LatestLoad,
     /// The bytes of all writes that `load` lines have offered.
     offered_bytes: u64,
-    /// The bytes of the offered writes that have ended, with or without success.
+    /// The bytes of the offered writes that have completed, with or without success.
     ended_bytes: u64,
     /// The bytes of the offered writes that a leader executed while their client still waited.
     goodput_bytes: u64,
@@ -109,7 +109,7 @@ pub struct Overload {
 struct Settling {
     /// The highest index that was executed before the disturbance ended.
     index: Index,
-    /// Since then, a quorum has followed a leader and has had `index`.
+    /// Since when a phase 2 quorum has followed a leader and has applied `index`.
     works_since: Time,
 }
 
@@ -215,8 +215,9 @@ fn disturbs(action: &Action) -> bool {
     !matches!(action, Load(_) | Throttle(_) | Members(_) | Disconnect(_) | SetDate(_) | CloneMember(_) | Client { .. })
 }
 
-/// A leader that is to be removed first transfers its leadership.
-fn asks_for_another_leader(event: &Event<'_>, request: &Body) -> bool {
+/// Whether an admin request causes a change of leader. That includes the removal of the leader, which first transfers
+/// its leadership.
+fn changes_leader(event: &Event<'_>, request: &Body) -> bool {
     match request {
         Body::Admin(Admin::Transfer { .. }) => true,
         Body::Admin(Admin::ChangeMembers { change, .. }) => {
@@ -255,7 +256,7 @@ impl Overload {
             }
             Kind::WaitEnded { position, is_done } => self.observe_completion(event, position, is_done),
             _ if !self.applies => {}
-            Kind::NodeEvent { id, node_event } => self.check_overload_note(event, id, node_event)?,
+            Kind::NodeEvent { id, node_event } => self.check_node_event(event, id, node_event)?,
             Kind::Sent { from, to, message, bytes } => self.check_traffic(event, from, to, message, bytes)?,
             Kind::RequestSent { to, bytes } => self.check_request(event, to, bytes)?,
             Kind::Overflowed { link, queued_bytes, budget } => {
@@ -264,12 +265,11 @@ impl Overload {
             Kind::LoadSample { has_fault } => self.check_overload(event, has_fault)?,
             Kind::FaultActed(action) if disturbs(action) => self.observe_disturbance(event),
             Kind::Starts(_) if self.has_other_disturbance => self.observe_disturbance(event),
-            Kind::Requested { request, .. } if asks_for_another_leader(event, &request.body) => {
-                self.observe_disturbance(event)
-            }
-            // A session or lease may end long after the fault that kept its owner from refreshing it.
+            Kind::Requested { request, .. } if changes_leader(event, &request.body) => self.observe_disturbance(event),
+            // A session or lease may expire long after the fault that kept its owner from refreshing it.
             _ if self.has_other_disturbance => {}
-            // A session or lease ends when its user loses the right to it. Only the first client is safe from that.
+            // A session or lease also expires when its user loses the permission for it. Only client 0, which is root,
+            // is safe from that.
             Kind::ClientStepped { client: 1.., .. } | Kind::RecipeEnded { client: 1.., .. }
                 if event.scenario.workload.users => {}
             Kind::ClientStepped { client, outputs } if outputs.iter().any(gives_up_session) => {
@@ -285,7 +285,7 @@ impl Overload {
         Ok(())
     }
 
-    fn checks_overload(&self, event: &Event<'_>) -> bool {
+    fn is_active(&self, event: &Event<'_>) -> bool {
         self.applies && event.is_safety_phase
     }
 
@@ -317,14 +317,17 @@ impl Overload {
 
     fn observe_settling(&mut self, event: &Event<'_>) {
         let Some(Settling { index, works_since }) = &mut self.settling else { return };
-        let works = |leader: NodeId| {
+        let has_caught_up_quorum = |leader: NodeId| {
             let followers = event.members().filter_map(|member| Some(member.node?.status()));
             let ready = followers
-                .filter(|it| (it.node == leader || it.leader == Some(leader)) && it.applied >= *index)
-                .map(|it| it.node);
-            event.cluster.node(leader).is_some_and(|it| it.configuration().quorums().has_phase2_quorum(ready.collect()))
+                .filter(|status| (status.node == leader || status.leader == Some(leader)) && status.applied >= *index)
+                .map(|status| status.node);
+            event
+                .cluster
+                .node(leader)
+                .is_some_and(|node| node.configuration().quorums().has_phase2_quorum(ready.collect()))
         };
-        if !event.leader().is_some_and(works) {
+        if !event.leader().is_some_and(has_caught_up_quorum) {
             *works_since = event.now;
         } else if event.now.since(*works_since) >= event.timeouts(SETTLE_TIMEOUTS) {
             self.settling = None;
@@ -335,7 +338,7 @@ impl Overload {
     /// still assumes the earlier bandwidth. So the sender may fill the buffer, and heartbeats must wait behind those
     /// bytes. An election that results from such a delay is not a violation.
     fn observe_send_buffer(&mut self, event: &Event<'_>, (from, to): (u8, u8), drained_at: Time) {
-        let is_throttled = |end: u8| event.member(NodeId(end)).link_throttle > 0;
+        let is_throttled = |member: u8| event.member(NodeId(member)).link_throttle > 0;
         if drained_at.since(event.now) > Nanos(event.timeouts(1).0 / 2)
             && from.max(to) < event.scenario.cluster.nodes
             && (is_throttled(from) || is_throttled(to))
@@ -372,7 +375,7 @@ impl Overload {
     /// Moves the deadline for resumption by `interval` if the probe cannot have reached the cluster in that time.
     ///
     /// With `quick_start=off`, a client is configured to try one address at a time. A machine without power does not
-    /// refuse a connection, so the client must wait there for its whole timeout, which does not depend on the election
+    /// reject a connection, so the client must wait there for its whole timeout, which does not depend on the election
     /// timeout. This oracle blamed the cluster for that wait in seed 8823877. A default client tries the other
     /// addresses meanwhile, and gets no extra time. Nor does a client that exceeds its timeout.
     fn allow_for_connecting(&mut self, event: &Event<'_>, interval: Nanos) {
@@ -385,7 +388,7 @@ impl Overload {
         }
     }
 
-    /// Records the end of a probe, or of an operation from a `load` line.
+    /// Records the completion of a probe, or of an operation from a `load` line.
     fn observe_completion(&mut self, event: &Event<'_>, position: usize, succeeded: bool) {
         let OperationRecord { origin, request, .. } = &event.cluster.records()[position];
         if *origin == Origin::Load {
@@ -408,10 +411,10 @@ impl Overload {
     /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and faults have settled.
     fn is_load_the_only_disturbance(&self, event: &Event<'_>) -> bool {
         let Overload { has_load_begun, settling, leader_view, .. } = self;
-        self.checks_overload(event) && *has_load_begun && settling.is_none() && leader_view.is_some()
+        self.is_active(event) && *has_load_begun && settling.is_none() && leader_view.is_some()
     }
 
-    fn check_overload_note(&mut self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent) -> Verdict {
+    fn check_node_event(&mut self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent) -> Verdict {
         match node_event {
             NodeEvent::Executed { session, sequence, .. } if event.member(id).leading.is_some() => {
                 let write = event.cluster.pending_load_write((*session, *sequence));
@@ -447,8 +450,9 @@ impl Overload {
     fn check_election(&self, event: &Event<'_>, id: NodeId, node_event: &NodeEvent, view: View) -> Verdict {
         // Two kinds of election are not violations: the first election of a new epoch, and an election that a
         // competing candidate starts within one election timeout after a leader began to accept requests.
-        let is_settled =
-            |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + event.timeouts(1) < event.now;
+        let is_settled = |(leader_view, opened_at): (View, Time)| {
+            leader_view.epoch() == view.epoch() && opened_at + event.timeouts(1) < event.now
+        };
         if self.leader_view.is_some_and(is_settled) {
             self.check_stability(event, || format!("its leader ({id} reports \"{node_event}\")"))?;
         }
@@ -459,16 +463,18 @@ impl Overload {
     /// unfinished snapshot.
     fn is_disk_behind(&self, event: &Event<'_>, id: NodeId) -> bool {
         let Overload { capacity_changed_at, snapshots, .. } = self;
-        let has_leftover_work = |at| {
-            event.now < at + event.timeouts(SETTLE_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at)
+        let has_leftover_work = |changed_at| {
+            event.now < changed_at + event.timeouts(SETTLE_TIMEOUTS)
+                || snapshots.get(&id).is_some_and(|began| *began < changed_at)
         };
         event.member(id).disk_throttle > 0 || capacity_changed_at.is_some_and(has_leftover_work)
     }
 
     /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
-    fn check_stability(&self, event: &Event<'_>, what: impl FnOnce() -> String) -> Verdict {
+    fn check_stability(&self, event: &Event<'_>, describe_loss: impl FnOnce() -> String) -> Verdict {
         if self.is_load_the_only_disturbance(event) {
-            return event.violation(Oracle::Stability, format!("under load alone, the cluster loses {}", what()));
+            return event
+                .violation(Oracle::Stability, format!("under load alone, the cluster loses {}", describe_loss()));
         }
         Ok(())
     }
@@ -484,12 +490,13 @@ impl Overload {
         message: &PeerMessage,
         bytes: u64,
     ) -> Verdict {
-        if !self.checks_overload(event) {
+        if !self.is_active(event) {
             return Ok(());
         }
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => {
-                // The log does not remember a request that it has denied, or a copy that another user has sent.
+                // Runs with users are exempt, because the log does not remember a request that was denied, or a copy
+                // that another user has sent.
                 if let Some((session, sequence)) = self.observe_proposal(batch)
                     && !event.scenario.workload.users
                 {
@@ -527,11 +534,11 @@ impl Overload {
     }
 
     /// If a client's request is large, adds its size to `client_bytes`, and checks that total against a limit. The
-    /// limit allows a client to try each member, and to try each again after a refusal. A request to a member that
+    /// limit allows a client to try each member, and to try each again after a rejection. A request to a member that
     /// knows no leader does not count: clients repeat such a request as long as the election takes, and the `client`
     /// oracle checks their backoff.
     fn check_request(&mut self, event: &Event<'_>, to: NodeId, bytes: u64) -> Verdict {
-        if self.checks_overload(event) && bytes >= LARGE_BYTES && self.has_leader(event, to) {
+        if self.is_active(event) && bytes >= LARGE_BYTES && self.has_leader(event, to) {
             self.client_bytes += bytes;
             let Overload { client_bytes, offered_bytes, has_other_disturbance, .. } = *self;
             if !has_other_disturbance
@@ -557,10 +564,7 @@ impl Overload {
     /// Checks a frame that does not fit into the send buffer of a link. On a link between members, such an
     /// overflow violates the `memory` oracle, unless a fault keeps the buffer from draining.
     fn observe_overflow(&mut self, event: &Event<'_>, (from, to): (u8, u8), queued_bytes: u64, budget: u64) -> Verdict {
-        if self.checks_overload(event)
-            && event.now >= self.undrained_until
-            && from.max(to) < event.scenario.cluster.nodes
-        {
+        if self.is_active(event) && event.now >= self.undrained_until && from.max(to) < event.scenario.cluster.nodes {
             let text = format!("n{from} buffers {queued_bytes} bytes for n{to}; the limit is {budget}");
             return event.violation(Oracle::Memory, text);
         }
@@ -592,7 +596,7 @@ impl Overload {
     fn check_overload(&mut self, event: &Event<'_>, has_fault: bool) -> Verdict {
         let is_hindered = |member: Member<'_>| match member.node.map(|node| node.status()) {
             Some(status) => status.log_incomplete || status.unknown > 0,
-            // The clients' only address may lead to this member.
+            // A member that is down counts as a disturbance if clients may know only its address.
             None => event.scenario.cluster.reach != Reach::All,
         };
         if has_fault {
@@ -613,10 +617,10 @@ impl Overload {
     /// The rate in bytes per second at which the fastest phase 2 quorum accepts a leader's writes; zero if nothing
     /// limits it.
     fn bottleneck(&self, event: &Event<'_>, leader: NodeId) -> u64 {
-        let processor_rate = event.scenario.processor.throughput;
+        let cpu_rate = event.scenario.processor.throughput;
         let rate_of = |id: NodeId| {
             let link_rate = if id == leader { 0 } else { bandwidth(event, leader, id) };
-            lowest_rate([link_rate, throughput(event, id), throughput(event, leader), processor_rate, u64::MAX])
+            lowest_rate([link_rate, throughput(event, id), throughput(event, leader), cpu_rate, u64::MAX])
         };
         let Some(node) = event.cluster.node(leader) else { return 0 };
         let members = || {
@@ -624,7 +628,7 @@ impl Overload {
                 .members()
                 .iter()
                 .copied()
-                .filter(|id| event.member(*id).node.is_some_and(|it| it.votes()))
+                .filter(|id| event.member(*id).node.is_some_and(|node| node.votes()))
         };
         let has_quorum = |rate: &u64| {
             let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
@@ -690,13 +694,13 @@ impl Overload {
 
     fn check_resumption(&mut self, event: &Event<'_>) -> Verdict {
         let now = event.now;
-        let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
+        let is_throttled = event.members().any(|member| member.link_throttle + member.disk_throttle > 0);
         let running: NodeSet = event
             .members()
-            .filter(|item| {
-                item.node.is_some_and(|node| node.votes() && node.status().role != ReportedRole::Bootstrapping)
+            .filter(|member| {
+                member.node.is_some_and(|node| node.votes() && node.status().role != ReportedRole::Bootstrapping)
             })
-            .map(|item| item.id)
+            .map(|member| member.id)
             .collect();
         let quorums = event.availability().latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
@@ -723,7 +727,7 @@ impl Overload {
     fn backlog(&self, event: &Event<'_>) -> (u64, Nanos) {
         let rate = rate_without_faults(event.scenario);
         let deadline = event.scenario.cluster.client_deadline;
-        // A gateway has a timeout of its own, and goes on with a write whose client has hung up.
+        // A gateway has a timeout of its own, and continues a write whose client has disconnected.
         let has_gateways = event.scenario.workload.etcd.clients > 1;
         let deadline = if has_gateways { deadline.max(GATEWAY_REQUEST_TIMEOUT) } else { deadline };
         let Overload { offered_bytes, ended_bytes, goodput_bytes, settling, .. } = *self;
@@ -753,10 +757,12 @@ fn segment_rate(Scenario { cluster, disk, .. }: &Scenario) -> u64 {
     (bytes * Nanos::secs(1).0).checked_div(disk.latency.1.times(SYNCS_PER_SEGMENT).0).unwrap_or(0)
 }
 
+/// The bandwidth of a link between two members in bytes per second; zero if it is unlimited.
 fn bandwidth(event: &Event<'_>, from: NodeId, to: NodeId) -> u64 {
     lowest_rate([event.scenario.network.bandwidth, event.member(from).link_throttle, event.member(to).link_throttle])
 }
 
+/// The throughput of a member's disk in bytes per second; zero if it is unlimited.
 fn throughput(event: &Event<'_>, id: NodeId) -> u64 {
     lowest_rate([event.scenario.disk.throughput, event.member(id).disk_throttle])
 }

@@ -93,7 +93,7 @@ fn small_segments_on_slow_disks_are_a_bottleneck() {
 #[test]
 fn goodput_is_checked_again_once_a_fault_has_settled() {
     let mut run = loaded();
-    // The members of a fixture follow nobody, so the leader must be a quorum by itself.
+    // The members of a fixture have no leader to follow, so the leader must be a quorum by itself.
     run.fixture = Fixture::new("cluster nodes=1\ndisk throughput=100000");
     run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Nanos::secs(20) }));
     run.emit(Kind::LoadSample { has_fault: true });

@@ -17,7 +17,7 @@ pub struct Power(pub bool);
 
 impl Argument for Power {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
-        match rest.peek().filter(|word| !word.contains('=')) {
+        match rest.peek().filter(|token| !token.contains('=')) {
             None => Ok(Power(false)),
             Some(_) if rest.take("process") => Ok(Power(false)),
             Some(_) if rest.take("power") => Ok(Power(true)),
@@ -30,14 +30,14 @@ impl Argument for Power {
     }
 }
 
-/// A word in a group of a partition. Roles get their members in the order of the variants.
+/// An element of a group in a partition. The roles are resolved to members in the order of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Party {
     Named(Endpoint),
     Leader,
     /// Each mention stands for another follower.
     Follower,
-    /// All members that no other word stands for.
+    /// All members that no other element of the partition stands for.
     Rest,
 }
 
@@ -79,9 +79,9 @@ impl Argument for Sides {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut groups = vec![Vec::new()];
         let mut oneway = false;
-        while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
-            rest.take(word);
-            for (position, name) in word.split('|').enumerate() {
+        while let Some(token) = rest.peek().filter(|token| !token.contains('=')) {
+            rest.take(token);
+            for (position, name) in token.split('|').enumerate() {
                 groups.extend((position > 0).then(Vec::new));
                 match name {
                     "" => {}
@@ -128,7 +128,7 @@ impl Keyword for Component {
     const WORDS: &'static [(&'static str, Self)] = &[("disk", Component::Disk), ("links", Component::Links)];
 }
 
-/// Whether a `full` fault has the word `blocked`. With that word, the disk accepts no writes at all.
+/// Whether a `full` fault has the keyword `blocked`. With that keyword, the disk accepts no writes at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Blocked(pub bool);
 
@@ -168,7 +168,7 @@ impl Keyword for BitRotPart {
     ];
 }
 
-/// The kind of damage.
+/// The way in which a `rot` fault corrupts data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Corruption {
     /// A single bit is flipped.
@@ -220,22 +220,22 @@ impl Argument for Ppm {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shift {
     pub backward: bool,
-    pub by: Nanos,
+    pub distance: Nanos,
 }
 
 impl Argument for Shift {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let text = rest.next("a length of time, such as 2s or -2s")?;
-        let (backward, by) = text.strip_prefix('-').map_or((false, text), |by| (true, by));
-        Ok(Self { backward, by: duration(by)? })
+        let (backward, distance) = text.strip_prefix('-').map_or((false, text), |distance| (true, distance));
+        Ok(Self { backward, distance: duration(distance)? })
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, " {}{}", if self.backward { "-" } else { "" }, self.by)
+        write!(f, " {}{}", if self.backward { "-" } else { "" }, self.distance)
     }
 
     fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
-        check::time(self.by)
+        check::time(self.distance)
     }
 }
 
@@ -320,7 +320,7 @@ impl Argument for Rate {
 impl Argument for NodeSet {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mut nodes = NodeSet::only(NodeId::read(rest)?);
-        while rest.peek().is_some_and(|word| node(word).is_ok()) {
+        while rest.peek().is_some_and(|token| node(token).is_ok()) {
             nodes.insert(NodeId::read(rest)?);
         }
         Ok(nodes)

@@ -11,8 +11,8 @@ use crate::scenario::{
 use iosdb_core::{Configuration, ConfigurationSpec, Epoch, Nanos, Setting};
 use std::fmt;
 
-/// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
-/// Other settings stay unchanged.
+/// `KEY=VALUE ...`: the settings that a change modifies, and the feature level to which it raises the cluster. Other
+/// settings stay unchanged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
     pub values: Vec<Setting>,
@@ -25,20 +25,20 @@ impl Settings {
     /// The keys, spelled as in the `cluster` line of a scenario.
     const KEYS: [&'static str; 7] = ["roles", "quorum", "window", "lease", "session_ttl", "history_bytes", "level"];
 
-    pub(crate) fn apply(&self, draft: &mut ConfigurationSpec) {
-        self.values.iter().for_each(|setting| setting.apply(draft));
+    pub(crate) fn apply(&self, spec: &mut ConfigurationSpec) {
+        self.values.iter().for_each(|setting| setting.apply(spec));
         if let Some(mut roles) = self.roles.clone() {
-            roles.retain(|id, _| draft.members.contains(id));
-            draft.roles.clear();
-            draft.set_roles(roles);
+            roles.retain(|id, _| spec.members.contains(id));
+            spec.roles.clear();
+            spec.set_roles(roles);
         }
     }
 
     /// The configuration of `cluster` with these settings applied.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
-        let mut draft = cluster.configuration()?.spec().clone();
-        self.apply(&mut draft);
-        Configuration::new(draft).map_err(|error| error.to_string())
+        let mut spec = cluster.configuration()?.spec().clone();
+        self.apply(&mut spec);
+        Configuration::new(spec).map_err(|error| error.to_string())
     }
 }
 

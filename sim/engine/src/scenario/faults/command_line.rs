@@ -9,7 +9,7 @@ use crate::scenario::{
 use iosdb_core::NodeSet;
 use std::fmt;
 
-/// What a member does with an empty directory.
+/// What a member does if its data directory is empty: bootstrap a new cluster, join an existing one, or decide itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     New,
@@ -27,7 +27,8 @@ impl Keyword for Mode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommandLine {
     pub mode: Mode,
-    /// The first members, or those that a joiner asks. If it is empty, the machine keeps its list.
+    /// The initial members of a new cluster, or the members that a joining machine contacts. If the set is empty, the
+    /// machine keeps its previous list.
     pub members: NodeSet,
     pub token: Option<u8>,
     pub is_forced: bool,
@@ -43,7 +44,7 @@ impl Argument for CommandLine {
     fn read(rest: &mut Tokens<'_>) -> Result<Self, String> {
         let mode = Mode::read(rest)?;
         let members =
-            if rest.peek().is_some_and(|it| node(it).is_ok()) { NodeSet::read(rest)? } else { NodeSet::EMPTY };
+            if rest.peek().is_some_and(|token| node(token).is_ok()) { NodeSet::read(rest)? } else { NodeSet::EMPTY };
         let token = match rest.pair() {
             Some(("token", value)) => Some(Value::read(value)?),
             Some((key, _)) => return Err(unknown_token("key", key, ["token"])),

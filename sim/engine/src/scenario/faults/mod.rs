@@ -147,7 +147,7 @@ faults! {
         example "order priorities links step=20ms\nrerank"
 
     /// Every operation of the `disk`, or every message on the `links` of the node, takes this much longer.
-    "slow" SlowDown { node: Target, what: Component, by: Nanos, fault_duration: FaultDuration }
+    "slow" SlowDown { node: Target, component: Component, delay: Nanos, fault_duration: FaultDuration }
         example "slow leader disk 40ms for=1s"
     /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
     /// readable, but no later sync makes them durable. The node stops itself; `for` counts from then.
@@ -215,10 +215,10 @@ faults! {
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
-    "jump" Jump { node: Target, by: Shift, fault_duration: FaultDuration }
+    "jump" Jump { node: Target, shift: Shift, fault_duration: FaultDuration }
         example "jump leader -2s"
     /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
-    "date" SetDate { by: Shift, nodes: NodeSet, fault_duration: FaultDuration }
+    "date" SetDate { shift: Shift, nodes: NodeSet, fault_duration: FaultDuration }
         example "date -45s n0 n1 for=1s"
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
@@ -284,7 +284,7 @@ faults! {
     "load" Load { writes: Writes }
         example "load writes=5 value=4000 over=1s"
     /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
-    "narrow" Throttle { node: Target, what: Component, to: Rate, fault_duration: FaultDuration }
+    "narrow" Throttle { node: Target, component: Component, to: Rate, fault_duration: FaultDuration }
         example "narrow leader links 50000 for=1s"
 }
 
@@ -298,7 +298,7 @@ impl Action {
             return Ok(match LockAction::read(rest)? {
                 Some(request) => Action::Lock { client, request, expect: Expectation::read(rest)? },
                 None => {
-                    let command = Command::parse(&String::from_utf8_lossy(&rest.word("a command")?.bytes))?;
+                    let command = Command::parse(&String::from_utf8_lossy(&rest.next_token("a command")?.bytes))?;
                     Action::Client { client, command, expect: Expectation::read(rest)? }
                 }
             });
@@ -309,15 +309,15 @@ impl Action {
         })?;
         check::require(!rest.contains("for"), || "a duration is written as for=1s".into())?;
         let matches_both_words = |name: &&&str| match name.split_once(' ') {
-            Some((verb, "cX")) => verb == first && ClientId::parse(second).is_some(),
-            Some((verb, object)) => verb == first && object == second,
+            Some((first_word, "cX")) => first_word == first && ClientId::parse(second).is_some(),
+            Some((first_word, second_word)) => first_word == first && second_word == second,
             None => false,
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
         let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
         let name =
             found.ok_or_else(|| unknown_token("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
-        if name.split_once(' ').is_some_and(|(_, object)| object == second) {
+        if name.split_once(' ').is_some_and(|(_, second_word)| second_word == second) {
             rest.take(second);
         }
         read_fault(name, rest)
@@ -367,7 +367,7 @@ impl Action {
         }
     }
 
-    /// Whether the action has the word `leader` or `follower` in place of a member.
+    /// Whether the action has the keyword `leader` or `follower` in place of a member.
     pub(crate) fn names_role(&self) -> bool {
         match self {
             Action::Partition(Partition { sides, .. }) => {
@@ -381,7 +381,9 @@ impl Action {
 
     /// The time until the fault ends by itself for the last time; zero if it never does.
     pub(crate) fn length(&self) -> Nanos {
-        self.parts().and_then(|(_, arguments)| arguments.iter().map(|it| it.length()).max()).unwrap_or(Nanos::ZERO)
+        self.parts()
+            .and_then(|(_, arguments)| arguments.iter().map(|argument| argument.length()).max())
+            .unwrap_or(Nanos::ZERO)
     }
 
     /// The member that the action applies to, if there is one.

@@ -14,7 +14,8 @@ pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> 
     }
 }
 
-/// Checks that the action exists with, or without, the directive `lifecycle`.
+/// Checks that the action is supported in this scenario. Some actions need the directive `lifecycle`, and others do not
+/// work with it.
 pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action.parts().map_or("", |(name, _)| name) {
         "start" | "add" | "takeover" | "backup" | "unpack" => {
@@ -36,7 +37,7 @@ impl Rerank {
 
 impl Rot {
     fn check(&self) -> Result<(), String> {
-        let Self { part, index, damage, .. } = self;
+        let Self { part, index, damage: corruption, .. } = self;
         check::require(*part != BitRotPart::Identity || index.is_none(), || "an identity file has no index".into())?;
         check::require(*part != BitRotPart::Snapshot || index.is_none(), || {
             "a snapshot takes no index, because there is at most one".into()
@@ -45,19 +46,21 @@ impl Rot {
         check::require(!is_segment || index.is_none(), || {
             "a segment takes no index, because it holds the records of many indexes".into()
         })?;
-        check::require(!is_segment || !matches!(damage, Corruption::Bit), || {
+        check::require(!is_segment || !matches!(corruption, Corruption::Bit), || {
             "the kind of damage to a segment cannot be \"bit\": use \"body\" or \"slot\" for that".into()
         })
     }
 }
 
-/// Checks that the plan leaves enough disks, unless the scenario says itself who has to recover.
+/// Checks that the members whose disks survive the plan contain a quorum of each phase. The check is skipped if the
+/// scenario has its own `liveness` directive.
 fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
     let implied = scenario.implied_liveness();
     let Liveness::Core { nodes, .. } = &implied else { return Ok(()) };
     let configuration = scenario.cluster.configuration()?;
-    let left = nodes.iter().copied().collect();
-    let survives = configuration.quorums().has_phase1_quorum(left) && configuration.quorums().has_phase2_quorum(left);
+    let survivors = nodes.iter().copied().collect();
+    let survives =
+        configuration.quorums().has_phase1_quorum(survivors) && configuration.quorums().has_phase2_quorum(survivors);
     check::require(survives || scenario.liveness != implied, || {
         format!("the disks that are left form no quorum; {}", check::ADD_UNSAFE)
     })

@@ -39,23 +39,27 @@ pub(super) const COMMANDS: &[(&str, &str, &str)] = &[
 ];
 
 fn parse(text: &str) -> Scenario {
-    let scenario: Scenario = format!("{text}\nliveness off").parse().unwrap_or_else(|why| panic!("{text}: {why}"));
+    let scenario: Scenario = format!("{text}\nliveness off").parse().unwrap_or_else(|error| panic!("{text}: {error}"));
     assert_eq!(scenario.to_string().parse().as_ref(), Ok(&scenario));
     scenario
 }
 
 #[test]
-fn every_command_of_the_client_is_printed_told_and_checked() {
-    for verb in text::COMMANDS {
-        assert!(COMMANDS.iter().any(|row| row.0 == verb.name), "add an example of {}", verb.name);
+fn every_command_of_the_client_is_printed_explained_and_checked() {
+    for command in text::COMMANDS {
+        assert!(COMMANDS.iter().any(|row| row.0 == command.name), "add an example of {}", command.name);
     }
     for (name, example, _) in COMMANDS {
         let line = example.lines().find(|line| line[3..].starts_with(name)).expect(name);
-        let story = narrate(&mut World::default(), "a test", &parse(example), None);
-        assert!(story.outcome.violation.is_none() && story.text.contains(line), "{}", story.text);
-        assert!(story.outcome.checks.get(Oracle::Model) > 0, "{name}");
+        let explanation = narrate(&mut World::default(), "a test", &parse(example), None);
+        assert!(explanation.outcome.violation.is_none() && explanation.text.contains(line), "{}", explanation.text);
+        assert!(explanation.outcome.checks.get(Oracle::Model) > 0, "{name}");
         let reversed = example.replace(&line[line.find(" expect ").expect(name)..], " expect fail");
-        assert_eq!(run(&parse(&reversed)).violation.map(|it| it.oracle), Some(Oracle::Assertion), "{reversed}");
+        assert_eq!(
+            run(&parse(&reversed)).violation.map(|violation| violation.oracle),
+            Some(Oracle::Assertion),
+            "{reversed}"
+        );
     }
 }
 

@@ -151,6 +151,34 @@ fn gap_of_repeated_fault_defaults_to_its_duration() {
 }
 
 #[test]
+fn former_names_of_variants_are_translated_to_coverage_goals() {
+    let goals: Vec<String> = crate::coverage::all().map(|(name, _)| name).collect();
+    for (former, current) in [
+        ("Answer::Swapped", "CommandReply::Swapped"),
+        ("ClaimKind::Election", "LockRequestKind::Election"),
+        ("LinkRefusal::OldCopy", "LinkRejection::OldCopy"),
+        ("Refusal::Overloaded", "Rejection::Overloaded"),
+        ("Verb::Cas", "StoreCommand::Cas"),
+        ("Admin::Survey", "Admin::ClusterQuery"),
+        ("ClientResponse::Survey", "ClientResponse::ClusterQuery"),
+        ("Body::AskOffer", "Body::RequestOffer"),
+        ("ClientResponse::Refused", "ClientResponse::Rejected"),
+        ("ForwardOutcome::Refused", "ForwardOutcome::Rejected"),
+        ("Ignored::Unasked", "Ignored::Unsolicited"),
+        ("PeerMessage::ChangeAnswer", "PeerMessage::ChangeReply"),
+        ("Quarantine::Displaced", "Quarantine::ClusterConflict"),
+        // These names have not changed.
+        ("PeerMessage::Refused", "PeerMessage::Refused"),
+        ("two_leaders", "two_leaders"),
+    ] {
+        let scenario: Scenario = format!("reaches {former}=2").parse().unwrap();
+        assert_eq!(scenario.reaches, [(current.to_string(), 2)], "{former}");
+        assert_eq!(format!("reaches {current}=2").parse(), Ok(scenario));
+        assert!(goals.iter().any(|goal| goal == current), "{current} is not a coverage goal");
+    }
+}
+
+#[test]
 fn whitespace_comments_and_explicit_defaults_are_ignored() {
     let verbose = "\n# A story.\nios-scenario 1 # the first\n\n  expect ok\ncluster nodes=3   quorum=majority # three\n\
                    seed 0x10\n\
@@ -356,11 +384,11 @@ fn workload_is_deterministic_and_within_bounds() {
     let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(choose, 1, number)).collect();
     assert_eq!(operations[0], workload.operation(choose, 1, 1));
     let count = |test: &dyn Fn(&StoreCommand) -> bool| {
-        operations.iter().flat_map(|op| &op.commands).filter(|verb| test(verb)).count()
+        operations.iter().flat_map(|op| &op.commands).filter(|command| test(command)).count()
     };
-    assert!(count(&|verb| matches!(verb, StoreCommand::Get(_))) > 50);
-    assert!(count(&|verb| matches!(verb, StoreCommand::Put(..))) > 100);
-    assert!(count(&|verb| matches!(verb, StoreCommand::Cas(..))) > 10);
-    assert!(count(&|verb| matches!(verb, StoreCommand::Delete(_))) > 5);
+    assert!(count(&|command| matches!(command, StoreCommand::Get(_))) > 50);
+    assert!(count(&|command| matches!(command, StoreCommand::Put(..))) > 100);
+    assert!(count(&|command| matches!(command, StoreCommand::Cas(..))) > 10);
+    assert!(count(&|command| matches!(command, StoreCommand::Delete(_))) > 5);
     assert!(operations.iter().any(|operation| operation.commands.len() > 1));
 }

@@ -17,6 +17,7 @@ use iosdb_core::{ConfigurationSpec, Options, client::ClientOptions};
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/scenarios.md");
 const MARK: &str = "<!-- The rest is generated: UPDATE_EXPECT=1 cargo test --workspace reference -->\n";
 
+/// The handwritten part of the page, which precedes the generated part.
 fn introduction() -> String {
     std::fs::read_to_string(PAGE).unwrap().split_once(MARK).expect("the page has the mark").0.into()
 }
@@ -31,9 +32,9 @@ fn table(title: &str, rows: &[(&str, &str, &str)]) -> String {
     )
 }
 
-fn list(title: &str, words: impl Iterator<Item = impl ToString>) -> String {
-    let words: Vec<String> = words.map(|word| format!("`{}`", word.to_string())).collect();
-    let lines: Vec<String> = words.chunks(4).map(|line| line.join(", ")).collect();
+fn list(title: &str, names: impl Iterator<Item = impl ToString>) -> String {
+    let names: Vec<String> = names.map(|name| format!("`{}`", name.to_string())).collect();
+    let lines: Vec<String> = names.chunks(4).map(|line| line.join(", ")).collect();
     if lines.is_empty() { String::new() } else { format!("\n{title}:\n{}.\n", lines.join(",\n")) }
 }
 
@@ -41,7 +42,8 @@ fn settings<R: Record>(title: &str) -> String {
     let keys = R::KEYS.iter().map(|key| format!("{key}={}", R::default().get(key).unwrap())).zip(R::ABOUT);
     let (rare, common): (Vec<_>, Vec<_>) = keys.partition(|(_, about)| about.is_empty());
     let rows: String = common.iter().map(|(default, about)| format!("| `{default}` | {about} |\n")).collect();
-    format!("\n## {title}\n| default | meaning |\n| --- | --- |\n{rows}") + &list("Also", rare.iter().map(|it| &it.0))
+    format!("\n## {title}\n| default | meaning |\n| --- | --- |\n{rows}")
+        + &list("Also", rare.iter().map(|entry| &entry.0))
 }
 
 /// The settings in which a scenario differs from a real member, with the member's values.
@@ -55,8 +57,8 @@ fn a_scenario_without_settings_is_a_real_cluster_except_for_the_listed_sizes() {
     let Scenario { cluster, .. } = format!("cluster {}", real_sizes().join(" ")).parse().unwrap();
     assert_eq!(cluster.options, Options::default());
     assert_eq!(cluster.client_options(), ClientOptions::default());
-    let draft = ConfigurationSpec { members: cluster.members(), ..ConfigurationSpec::default() };
-    assert_eq!(*cluster.configuration().unwrap().spec(), draft);
+    let spec = ConfigurationSpec { members: cluster.members(), ..ConfigurationSpec::default() };
+    assert_eq!(*cluster.configuration().unwrap().spec(), spec);
 }
 
 #[test]
@@ -66,11 +68,11 @@ fn the_reference_is_up_to_date() {
         table("Directives", DIRECTIVES),
         table("Requests", COMMANDS),
         table("Faults and other actions", faults::TABLE),
-        list("The parts for `rot`", BitRotPart::WORDS.iter().map(|it| it.0)),
-        list("Its kinds of damage", Corruption::WORDS.iter().map(|it| it.0)),
+        list("The parts for `rot`", BitRotPart::WORDS.iter().map(|entry| entry.0)),
+        list("Its kinds of damage", Corruption::WORDS.iter().map(|entry| entry.0)),
         "\n## Names of events and messages".into(),
-        list("Events", EventKind::NAMES.iter().map(|it| it.1)),
-        list("Messages", MessageKind::NAMES.iter().map(|it| it.1)),
+        list("Events", EventKind::NAMES.iter().map(|entry| entry.1)),
+        list("Messages", MessageKind::NAMES.iter().map(|entry| entry.1)),
         settings::<Cluster>("Cluster"),
         list("These sizes of a real member would make runs slow, so the defaults above differ", real_sizes().iter()),
         settings::<Links>("Network"),

@@ -1,11 +1,12 @@
-//! The part of the oracle `restore` that judges an archive, by the guarantees of `docs/operations/backup.md`:
+//! The part of the oracle `restore` that checks an archive against the guarantees of `docs/operations/backup.md`:
 //!
-//! - A restore to a moment is refused, or yields exactly the keys, leases, users, times and authors that the model had
-//!   then. That also holds if objects are lost. A damaged segment is refused.
-//! - No moment from the first base to the last segment is refused, unless it is older than `keep_for`. This does not
-//!   hold if an object is lost, or if compaction has *outrun* the follower: removed changes before they were read.
-//! - The follower never reports more than it has stored, and never finds that its cluster has lost changes.
-//! - A follower that is stopped first stores all changes so far.
+//! - A point-in-time restore is either rejected, or yields exactly the keys, leases, users, times and authors that the
+//!   model had at that time. That also holds if objects are lost. A corrupted segment is rejected.
+//! - Every point in time from the first base to the last segment can be restored, unless it is older than `keep_for`.
+//!   This does not hold if an object is lost, or if compaction has *outrun* the archive writer, that is, has removed
+//!   changes before the writer read them.
+//! - The writer never reports more than it has stored, and never finds that its cluster has lost changes.
+//! - A writer that is asked to stop first stores all changes up to that point.
 
 use crate::{
     coverage::CoveragePoint,
@@ -26,8 +27,10 @@ use iosdb_store::archive::{Catalog, FollowError, Object, Plan, Replay, Uncovered
 use std::collections::BTreeMap;
 
 const CLUSTER: ClusterId = ClusterId(1);
+/// The number of random points in time that each inspection restores.
 const RESTORED_POINTS_IN_TIME: usize = 6;
 
+/// The simulated object storage that holds an archive.
 #[derive(Debug, Default)]
 pub struct Archive {
     /// The content of each object, and for a base its log index.
@@ -40,14 +43,17 @@ impl Archive {
         Catalog::new(CLUSTER, self.objects.keys().copied())
     }
 
-    /// `None` if one of the plan's objects is refused.
+    /// Restores the base of `plan` and applies its segments. Returns `None` if one of these objects is rejected.
     pub fn replay(&self, plan: &Plan) -> Option<Machine<AnyService>> {
         let (content, index) = &self.objects[&Object::Base(plan.base)];
         let mut restorer = Restorer::begin_foreign(Machine::new(AnyService::default(), Nanos::FOREVER));
         let mut state = restorer.feed(content).and_then(|()| restorer.finish_backup(*index)).ok()?;
         let AnyService::Store(store) = state.service_mut() else { unreachable!("the default service is the store") };
         let mut replay = Replay::begin(store, plan, None)?;
-        plan.segments.iter().try_for_each(|it| replay.apply(*it, &self.objects[&Object::Segment(*it)].0)).ok()?;
+        plan.segments
+            .iter()
+            .try_for_each(|segment| replay.apply(*segment, &self.objects[&Object::Segment(*segment)].0))
+            .ok()?;
         Some(state)
     }
 }
@@ -56,51 +62,57 @@ impl Archive {
 pub enum ArchiveEvent<'a> {
     Stored,
     Lost,
-    /// The follower tells the cluster that the state of this steady time can be restored.
+    /// The writer tells the cluster that the state at this steady time can be restored.
     Reports(UnixTime),
     Warns(&'a FollowError),
     Stopping,
     Stopped,
-    /// An operator restores some moments.
+    /// An operator restores the archive to several points in time.
     Inspected,
 }
 
 #[derive(Default)]
 pub struct ArchiveCheck {
-    /// The time of the first base, and the latest time that could ever be restored.
-    stored: Option<(UnixTime, UnixTime)>,
+    /// The time of the first base, and the latest time that has been restorable at any point in the run.
+    restorable_range: Option<(UnixTime, UnixTime)>,
     may_have_gaps: bool,
     revision_at_stop: Revision,
 }
 
 impl ArchiveCheck {
-    pub fn observe(&mut self, event: &Event<'_>, archive: &Archive, what: ArchiveEvent<'_>) -> Result<(), Violation> {
-        self.check(event, archive, what).or_else(|problem| event.violation(Oracle::Restore, problem.0))
+    pub fn observe(
+        &mut self,
+        event: &Event<'_>,
+        archive: &Archive,
+        archive_event: ArchiveEvent<'_>,
+    ) -> Result<(), Violation> {
+        self.check(event, archive, archive_event).or_else(|problem| event.violation(Oracle::Restore, problem.0))
     }
 
     #[inline(never)]
-    fn check(&mut self, event: &Event<'_>, archive: &Archive, what: ArchiveEvent<'_>) -> AuditResult {
-        match what {
+    fn check(&mut self, event: &Event<'_>, archive: &Archive, archive_event: ArchiveEvent<'_>) -> AuditResult {
+        match archive_event {
             ArchiveEvent::Stored => {
-                // The follower cannot know of a loss before it reads the object back again.
-                let last = archive.objects.keys().map(|it| it.end()).max().filter(|_| self.may_have_gaps);
+                // After a loss, count all objects even beyond the gap: the writer cannot know of the loss until it
+                // verifies the object.
+                let last = archive.objects.keys().map(|object| object.end()).max().filter(|_| self.may_have_gaps);
                 let catalog = archive.catalog();
                 if let Some(end) = last.or(catalog.end()) {
                     let first = catalog.bases.first().unwrap_or(&end).time;
-                    let (_, latest) = self.stored.get_or_insert((first, end.time));
+                    let (_, latest) = self.restorable_range.get_or_insert((first, end.time));
                     *latest = end.time.max(*latest);
                 }
             }
             ArchiveEvent::Lost | ArchiveEvent::Warns(FollowError::Outrun(_)) => self.may_have_gaps = true,
             ArchiveEvent::Warns(error) => return Err(Inconsistency(format!("the archive's follower says: {error}"))),
             ArchiveEvent::Reports(time) => {
-                let stored = self.stored.map_or(UnixTime::UNKNOWN, |(_, latest)| latest);
+                let stored = self.restorable_range.map_or(UnixTime::UNKNOWN, |(_, latest)| latest);
                 audit::require(time <= stored, "the archive's follower reports more than it has stored")?;
             }
             ArchiveEvent::Stopping => self.revision_at_stop = event.model().model.state().revision,
             ArchiveEvent::Stopped => {
-                let is_whole = archive.catalog().end().is_some_and(|end| end.revision >= self.revision_at_stop);
-                audit::require(is_whole, "the archive's follower stops before it has stored all changes")?;
+                let is_complete = archive.catalog().end().is_some_and(|end| end.revision >= self.revision_at_stop);
+                audit::require(is_complete, "the archive's follower stops before it has stored all changes")?;
             }
             ArchiveEvent::Inspected => self.inspect(event, archive)?,
         }
@@ -112,9 +124,10 @@ impl ArchiveCheck {
         let catalog = archive.catalog();
         let random = &mut Random::new(event.choose(), u8::MAX - 2, event.now.0 as u32);
         let states: Vec<&State> = check.states_during((Index::ZERO, check.last_index())).collect();
-        let oldest_kept = archive.keep_for.map(|span| check.model.state().time() - span);
-        let last_segment = catalog.segments.last().filter(|_| self.stored.is_some() && !self.may_have_gaps);
-        let promised = self.stored.map(|(first, _)| first).max(oldest_kept)..last_segment.map(|it| it.end.time);
+        let oldest_kept = archive.keep_for.map(|duration| check.model.state().time() - duration);
+        let last_segment = catalog.segments.last().filter(|_| self.restorable_range.is_some() && !self.may_have_gaps);
+        let guaranteed_times = self.restorable_range.map(|(first, _)| first).max(oldest_kept)
+            ..last_segment.map(|segment| segment.end.time);
         // A base may be ahead of the segments, but pruning leaves no base behind them.
         if let Some(gap) = catalog.gaps().iter().find(|gap| last_segment.is_some_and(|last| gap.end <= last.end)) {
             return Err(Inconsistency(format!("the archive has a gap from {gap}")));
@@ -125,8 +138,8 @@ impl ArchiveCheck {
             let until = *random.pick(&[Until::Time(time), Until::Time(time), Until::Revision(state.revision)]);
             match catalog.plan(Some(until)) {
                 Ok(plan) => check_restore(event, archive, &plan, state)?,
-                Err(why) if promised.contains(&Some(time)) => {
-                    return Err(Inconsistency(format!("the archive lacks {}: {why}", cited(&until))));
+                Err(reason) if guaranteed_times.contains(&Some(time)) => {
+                    return Err(Inconsistency(format!("the archive lacks {}: {reason}", cited(&until))));
                 }
                 Err(Uncovered::Gap(_)) => event.tally().coverage.insert(CoveragePoint::ArchiveGap),
                 Err(_) => {}
@@ -141,8 +154,9 @@ impl ArchiveCheck {
 }
 
 fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &State) -> AuditResult {
-    let wrong = |what: String| Inconsistency(format!("the archive is restored to {}, but {what}", cited(&plan.until)));
-    let restored = archive.replay(plan).ok_or_else(|| wrong("an object is refused".into()))?;
+    let inconsistency =
+        |problem: String| Inconsistency(format!("the archive is restored to {}, but {problem}", cited(&plan.until)));
+    let restored = archive.replay(plan).ok_or_else(|| inconsistency("an object is refused".into()))?;
     let model = &event.model().model;
     let store = restored.service().store().expect("an archive holds a store");
     let difference = match plan.until {
@@ -150,7 +164,7 @@ fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &Stat
         // Leases and users can change without a new revision.
         Until::Revision(revision) => (!model.has_keys_of(revision, store)).then(|| "its keys differ".into()),
     };
-    difference.map(wrong).map_or(Ok(()), Err)?;
+    difference.map(inconsistency).map_or(Ok(()), Err)?;
     event.count(Oracle::Restore);
     if !plan.segments.is_empty() {
         event.tally().coverage.insert(CoveragePoint::ArchiveReplayed);
@@ -167,10 +181,12 @@ mod tests {
     };
 
     #[test]
-    fn a_follower_must_not_vouch_for_an_empty_archive() {
+    fn the_writer_must_not_report_progress_for_an_empty_archive() {
         let fixture = Fixture::new("");
         let archive = &Archive::default();
-        let check = |what| violated(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, what));
+        let check = |archive_event| {
+            violated(ArchiveCheck::default().observe(&fixture.event(Kind::Workload), archive, archive_event))
+        };
         assert_eq!(check(ArchiveEvent::Reports(UnixTime::UNKNOWN)), None);
         assert_eq!([ArchiveEvent::Reports(UnixTime(1)), ArchiveEvent::Stopped].map(check), [Some(Oracle::Restore); 2]);
     }

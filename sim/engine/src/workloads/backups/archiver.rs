@@ -1,10 +1,11 @@
 //! The driver of the real [`ArchiveWriter`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
 //!
-//! The follower lives in the process of the first client, and sends its requests through that client. The operator of
-//! the parent module copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and
-//! tasks of the storage are slow, fail before or after their effect, or take effect after a crash.
+//! The writer runs in the process of the first client, and sends its requests through that client. The simulated
+//! operator of the parent module copies the bases for it. With `archive_faults`, the writer also crashes without its
+//! client, objects get lost, and storage operations are slow, fail before or after taking effect, or take effect after
+//! a crash.
 //!
-//! In the liveness phase the archive must catch up, and the follower must report that. It is then stopped.
+//! In the liveness phase the archive must catch up, and the writer must report that to the cluster. It is then stopped.
 
 use super::{
     Driver, State,
@@ -33,20 +34,20 @@ use std::{collections::BTreeMap, mem};
 
 const CLIENT: u8 = 0;
 const FIRST_ID: u64 = ARCHIVE_IDS.start;
-/// A base fails if its member is silent for this many election timeouts.
+/// Copying a base fails if the member does not respond for this many election timeouts.
 const BASE_TIMEOUTS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Archiver {
     archive: Archive,
     options: FollowOptions,
-    follower: ArchiveWriter,
+    writer: ArchiveWriter,
     random: Random,
     stage: Stage,
     requests: BTreeMap<OperationId, Task>,
     pub requests_begun: u64,
     storage_tasks: Vec<Task>,
-    /// The storage tasks of crashed followers, which may still take effect.
+    /// The storage tasks of crashed writers, which may still take effect.
     orphaned_tasks: Vec<Task>,
     awaits_base: bool,
     /// The time in the last report that the cluster has acknowledged.
@@ -79,7 +80,7 @@ fn generate_options(random: &mut Random, step: Nanos, has_faults: bool) -> Follo
     }
 }
 
-fn new_follower(options: FollowOptions, archive: &Archive, now: Time) -> ArchiveWriter {
+fn new_writer(options: FollowOptions, archive: &Archive, now: Time) -> ArchiveWriter {
     ArchiveWriter::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
 }
 
@@ -89,7 +90,7 @@ impl State {
     }
 }
 
-/// The follower of the archive is polled. Each tick schedules the next.
+/// A step that polls the archive writer. If it is a regular tick, it schedules the next tick.
 #[derive(Debug)]
 struct Poll {
     is_tick: bool,
@@ -118,7 +119,7 @@ impl Driver<'_> {
         };
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
         self.state_mut().archiver = Some(Archiver {
-            follower: new_follower(options, &archive, Time::ZERO),
+            writer: new_writer(options, &archive, Time::ZERO),
             archive,
             options,
             random,
@@ -152,13 +153,15 @@ impl Driver<'_> {
         }
     }
 
-    fn draws_archive_fault(&mut self, one_in: u64) -> bool {
+    /// Decides at random whether to inject a fault, with a probability of 1 in `one_in`. Returns false outside the
+    /// safety phase, and in runs without `archive_faults`.
+    fn sample_archive_fault(&mut self, one_in: u64) -> bool {
         self.world.scenario.workload.archive_faults
             && self.world.phase == Phase::Safety
             && self.archiver().random.below(one_in) == 0
     }
 
-    /// Polls the follower: at a regular tick, or because a task has ended.
+    /// Polls the writer, either at a regular tick or because a task has finished.
     fn step_archiver(&mut self, is_tick: bool) {
         if !self.state().is_archiving() {
             return;
@@ -180,32 +183,34 @@ impl Driver<'_> {
         {
             self.finish_task(&Task::TakeBase, None);
         }
-        let tasks = self.archiver().follower.poll(now);
+        let tasks = self.archiver().writer.poll(now);
         if tasks.is_empty() && matches!(self.world.phase, Phase::Liveness(_)) {
             self.advance_archive_stage();
         }
         tasks.into_iter().for_each(|task| self.begin_task(task));
     }
 
+    /// In the liveness phase: waits for the archive to catch up, and then stops the writer.
     fn advance_archive_stage(&mut self) {
         let state = self.world.oracles.model.model.state();
-        // The alarm refuses the follower's writes, and a leader with lasting faults may never store a snapshot.
-        let is_excused =
-            state.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt) || self.world.leader_may_be_cut_off();
+        // The archive need not catch up in two cases: the corruption alarm rejects the writer's writes, and a leader
+        // with permanent faults may never store a snapshot.
+        let cannot_catch_up =
+            state.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) || self.world.leader_may_be_cut_off();
         let time = state.time();
-        let Archiver { stage, follower, archive, reported, lost_position, .. } = self.archiver();
+        let Archiver { stage, writer, archive, reported, lost_position, .. } = self.archiver();
         match *stage {
-            _ if is_excused => *stage = Stage::Stopped,
+            _ if cannot_catch_up => *stage = Stage::Stopped,
             Stage::Following => *stage = Stage::CatchingUp(time),
             Stage::CatchingUp(time)
                 if *reported >= time && archive.catalog().end().is_some_and(|end| end.position >= *lost_position) =>
             {
                 *stage = Stage::Stopping;
-                follower.drain();
+                writer.drain();
                 self.trace_archiver(|| "asks the archive's follower to stop".into());
                 self.emit_archive(ArchiveEvent::Stopping);
             }
-            Stage::Stopping if follower.is_drained() => {
+            Stage::Stopping if writer.is_drained() => {
                 *stage = Stage::Stopped;
                 self.emit_archive(ArchiveEvent::Stopped);
             }
@@ -214,16 +219,16 @@ impl Driver<'_> {
     }
 
     fn inject_archive_faults(&mut self) {
-        if self.draws_archive_fault(20) {
+        if self.sample_archive_fault(20) {
             self.restart_archiver(CLIENT);
         }
-        if self.draws_archive_fault(4)
+        if self.sample_archive_fault(4)
             && let Some(task) = self.archiver().orphaned_tasks.pop()
         {
             sometimes!(self.world.outcome, ArchiveLateSegment, matches!(task, Task::Store(..)));
-            self.use_storage(&task);
+            self.perform_storage_task(&task);
         }
-        if self.draws_archive_fault(50) && !self.archiver().archive.objects.is_empty() {
+        if self.sample_archive_fault(50) && !self.archiver().archive.objects.is_empty() {
             self.emit_archive(ArchiveEvent::Inspected);
             let Archiver { archive, random, lost_position, .. } = self.archiver();
             let object = *random.pick(&Vec::from_iter(archive.objects.keys().copied()));
@@ -234,14 +239,14 @@ impl Driver<'_> {
         }
     }
 
-    /// Replaces the follower, if it lives in this client's process.
+    /// Restarts the writer, if it runs in this client's process.
     pub(super) fn restart_archiver(&mut self, client_id: u8) {
         if client_id != CLIENT || !self.state().is_archiving() {
             return;
         }
         let now = self.world.now();
         let archiver = self.archiver();
-        archiver.follower = new_follower(archiver.options, &archiver.archive, now);
+        archiver.writer = new_writer(archiver.options, &archiver.archive, now);
         archiver.orphaned_tasks.append(&mut archiver.storage_tasks);
         archiver.requests.clear();
         archiver.awaits_base = false;
@@ -257,14 +262,14 @@ impl Driver<'_> {
                 let members = self.world.scenario.cluster.members();
                 let leader = self.world.resolve(Target::Leader, None);
                 let any_member = *self.archiver().random.pick(&members);
-                let source = leader.filter(|_| !self.draws_archive_fault(2)).unwrap_or(any_member);
+                let source = leader.filter(|_| !self.sample_archive_fault(2)).unwrap_or(any_member);
                 self.archiver().awaits_base = true;
                 self.begin_backup(source);
             }
-            _ if self.draws_archive_fault(4) => self.archiver().storage_tasks.push(task),
-            _ if self.draws_archive_fault(20) => self.finish_task(&task, None),
+            _ if self.sample_archive_fault(4) => self.archiver().storage_tasks.push(task),
+            _ if self.sample_archive_fault(20) => self.finish_task(&task, None),
             _ => {
-                let done = self.use_storage(&task);
+                let done = self.perform_storage_task(&task);
                 self.finish_task(&task, Some(done));
             }
         }
@@ -272,15 +277,15 @@ impl Driver<'_> {
 
     fn finish_task(&mut self, task: &Task, done: Option<Done>) {
         let now = self.world.now();
-        let done = done.filter(|_| !self.draws_archive_fault(20));
-        if let Err(error) = self.archiver().follower.finish(now, task, done) {
+        let done = done.filter(|_| !self.sample_archive_fault(20));
+        if let Err(error) = self.archiver().writer.finish(now, task, done) {
             self.trace_archiver(|| format!("warns: {error}"));
             self.emit_archive(ArchiveEvent::Warns(&error));
         }
         self.world.schedule_step(self.world.now(), Poll { is_tick: false });
     }
 
-    fn use_storage(&mut self, task: &Task) -> Done {
+    fn perform_storage_task(&mut self, task: &Task) -> Done {
         let objects = &mut self.archiver().archive.objects;
         let mut done = Done::default();
         match task {
@@ -304,7 +309,7 @@ impl Driver<'_> {
         self.emit_archive(ArchiveEvent::Stored);
     }
 
-    /// Takes a checked copy of a snapshot, if the follower waits for one.
+    /// Stores a verified copy of a snapshot as a base, if the writer is waiting for one.
     pub(super) fn offer_base(&mut self, snapshot: &[u8], index: Index) {
         if !self.state().is_archiving() || !mem::take(&mut self.archiver().awaits_base) {
             return;
@@ -335,7 +340,7 @@ impl Driver<'_> {
         self.world.step_client(CLIENT, input);
     }
 
-    /// Returns whether a client's output ends a request of a follower.
+    /// If a client's output completes a request of the writer, passes the outcome to the writer and returns true.
     pub(super) fn pass_to_archiver(&mut self, output: &ClientOutput) -> bool {
         let ClientOutput::Complete { operation: operation @ OperationId(FIRST_ID..), outcome } = output else {
             return false;

@@ -1,6 +1,6 @@
-//! The part of the oracle `restore` that judges a backup. Whatever happens to the member during the copy, the backup
-//! covers all that was chosen when it began, and has the state that the members had at its index. A damaged copy
-//! is refused, or has the same contents.
+//! The part of the oracle `restore` that checks a backup. Whatever happens to the member during the copy, the backup
+//! covers all that was chosen when it began, and has the state that the members had at its index. A corrupted copy is
+//! either rejected, or has the same contents.
 
 use crate::{
     oracle::Oracle,
@@ -57,13 +57,19 @@ impl CopyCheck {
         let mut restorer = Restorer::begin_foreign(blank.clone());
         let restored = restorer.feed(stream).and_then(|()| restorer.finish(meta.index, executed.state_hash));
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
-        // `ios restore` refuses a file whose header and state disagree on the revision.
+        // `ios restore` rejects a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
         let expected = Contents::of(&original);
         let mut restorer = Restorer::begin_foreign(blank.clone());
-        let fed = restorer.feed(&corrupt(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
-        if let Ok((other, _)) = fed.and_then(|()| restorer.finish(meta.index, executed.state_hash)) {
-            audit::require(Contents::of(&other) == expected, "a damaged copy of a backup is read as other contents")?;
+        let feed_result =
+            restorer.feed(&corrupt(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
+        if let Ok((from_corrupted_copy, _)) =
+            feed_result.and_then(|()| restorer.finish(meta.index, executed.state_hash))
+        {
+            audit::require(
+                Contents::of(&from_corrupted_copy) == expected,
+                "a damaged copy of a backup is read as other contents",
+            )?;
         }
         let state = filter_backup(stream.chunks(meta.block as usize), meta.index, blank.clone())?;
         audit::require(
@@ -82,13 +88,13 @@ fn corrupt(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
         parts.push(part.to_vec());
         stream = &stream[part.len()..];
     }
-    let [one, other] = [(); 2].map(|()| random.below(parts.len() as u64) as usize);
-    let offset = random.below(parts[one].len() as u64) as usize;
+    let [first, second] = [(); 2].map(|()| random.below(parts.len() as u64) as usize);
+    let offset = random.below(parts[first].len() as u64) as usize;
     match random.below(6) {
-        0 => _ = parts.remove(one),
-        1 => parts.insert(one, parts[one].clone()),
-        2 => parts.swap(one, other),
-        _ => parts[one][offset] ^= 1 << random.below(8),
+        0 => _ = parts.remove(first),
+        1 => parts.insert(first, parts[first].clone()),
+        2 => parts.swap(first, second),
+        _ => parts[first][offset] ^= 1 << random.below(8),
     }
     parts.concat()
 }
@@ -112,7 +118,7 @@ fn filter_backup<'b>(
     let mut filter = BackupFilter::default();
     let mut restorer = Restorer::begin_foreign(blank);
     for block in blocks {
-        filter.feed(block).and_then(|kept| restorer.feed(&kept)).map_err(invalid)?;
+        filter.feed(block).and_then(|filtered| restorer.feed(&filtered)).map_err(invalid)?;
     }
     let state = filter.finish().and_then(|_| restorer.finish_backup(index)).map_err(invalid)?;
     let history_bytes = state.service().store().map_or(0, Store::history_size);
@@ -125,12 +131,14 @@ impl Contents {
     fn of(state: &Machine<AnyService>) -> Option<Self> {
         let store = state.service().store()?;
         let leases: BTreeMap<_, _> = store.leases().filter_map(|lease| Some((lease, ttl_of(store, lease)?))).collect();
-        let pairs =
-            store.iter().filter(|it| it.metadata.lease == LeaseId::NONE || leases.contains_key(&it.metadata.lease));
+        let pairs = store
+            .iter()
+            .filter(|pair| pair.metadata.lease == LeaseId::NONE || leases.contains_key(&pair.metadata.lease));
         let entries = pairs.map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata))).collect();
-        let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
-        let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
-        let auth_replies = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
+        let user_queries = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
+        let queries = user_queries.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
+        let auth_replies =
+            queries.chain([AuthRequest::Status]).map(|request| query(store, Operation::Auth(request))).collect();
         Some(Self { entries, leases, auth_replies })
     }
 }

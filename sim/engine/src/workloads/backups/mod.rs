@@ -25,14 +25,15 @@ use iosdb_core::{
 
 /// The lowest tag of a backup request. A tag is a number that matches a response to its request.
 pub const FIRST_TAG: u64 = 1000;
-/// If the member's snapshot is missing or too old, the operator asks again after this delay, up to `RETRIES_MAX` times.
+/// If the member's snapshot is missing or too old, the operator retries after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Nanos = Nanos::millis(10);
 const RETRIES_MAX: u32 = 100;
 
 /// A backup in progress.
 #[derive(Debug, Default)]
 struct BackupCopy {
-    /// The serial number of this backup. It is part of the tag, so that late answers for an earlier backup are ignored.
+    /// The serial number of this backup. It is part of the tag, so that late responses for an earlier backup are
+    /// ignored.
     number: u64,
     /// Everything up to this index was chosen when the backup began.
     required_index: Index,
@@ -40,7 +41,7 @@ struct BackupCopy {
     stream: Vec<u8>,
     blocks_received: u64,
     retries: u32,
-    /// When the copy began, or its member last answered.
+    /// When the copy began, or its member last responded.
     active_at: Time,
 }
 
@@ -118,7 +119,7 @@ impl Workload for Backups {
     }
 }
 
-/// The operator asks for the next part of a backup.
+/// A step in which the operator requests the next part of a backup.
 #[derive(Debug)]
 struct NextRequest {
     node: NodeId,
@@ -183,7 +184,8 @@ impl Driver<'_> {
                 self.state_mut().copy.retries += 1;
                 self.state_mut().copy.source = None;
                 if self.state().copy.retries < RETRIES_MAX {
-                    // The snapshot of a large load takes long, above all on a disk of limited throughput.
+                    // Retry less often if the snapshot is slow, as it is with a large state or on a disk with limited
+                    // throughput.
                     let is_slow =
                         self.world.scenario.disk.throughput > 0 || self.state().copy.retries > RETRIES_MAX * 3 / 4;
                     let delay = if is_slow { self.world.timeouts(1) } else { RETRY_DELAY };
@@ -223,7 +225,7 @@ impl Driver<'_> {
     }
 
     fn schedule_backup_request(&mut self, node: NodeId, delay: Nanos, request: ClientRequest) {
-        let at = self.world.now() + delay;
-        self.world.schedule_step(at, NextRequest { node, request });
+        let due_at = self.world.now() + delay;
+        self.world.schedule_step(due_at, NextRequest { node, request });
     }
 }

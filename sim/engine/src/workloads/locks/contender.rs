@@ -13,35 +13,35 @@ use iosdb_store::recipes::{
     Contender, ContenderState, Holding, LockRequest, Recipe, RecipeInput, RecipeOutput, Report,
 };
 
-/// The requests and watches of contenders are numbered from here. The requests of the claim that keeps the lease alive
-/// have lower numbers.
+/// The requests and watches of contenders are numbered from here. The requests of the [`LockRequest`] that keeps the
+/// lease alive have lower numbers.
 const FIRST_CONTENDER_ID: u64 = ID_RANGE_SIZE / 2;
-/// This leaves room for four contenders. The last one has no timeout.
+/// This leaves enough ids for four contenders. The last contender has no timeout.
 const IDS_PER_CONTENDER: u64 = ID_RANGE_SIZE / 8;
 
 #[derive(Debug)]
 pub struct LeasedContender {
     lease: LockRequest,
-    /// The last report of `lease`; `None` before the grant and after the lease has ended.
+    /// The last report of `lease`; `None` before the grant and after the lease has expired or was released.
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
-    /// The offset of its ids.
+    /// The offset that is added to the ids of the current contender.
     first_id: u64,
     /// How long each contender waits.
     timeout: Nanos,
-    /// When the next one replaces it.
+    /// When the current contender times out and is replaced by the next.
     retry_at: Time,
-    /// The cleanup of the first contender. It is delayed until the worst moment: just after a later one has won.
+    /// The cleanup request of the first contender. It is held back until the worst possible time: just after a later
+    /// contender has won.
     late_cleanup: Option<RecipeOutput>,
-    /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has the lock or its lease has
-    /// ended.
+    /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has the lock or has lost its lease.
     acquire_deadline: Time,
     last_report: Option<Holding>,
 }
 
 impl LeasedContender {
-    /// `lease` must be a claim without a target, that is, a claim that takes no lock and only keeps a lease alive.
+    /// `lease` must be a lock request without a target, which takes no lock and only keeps a lease alive.
     pub fn new(lease: LockRequest, acquire_deadline: Time, timeout: Nanos) -> Self {
         Self {
             lease,
@@ -62,8 +62,8 @@ impl LeasedContender {
         if self.contender.is_some() {
             self.step_contender(now, RecipeInput::Release, out);
             if self.first_id == FIRST_CONTENDER_ID {
-                let is_cleanup = |it: &mut RecipeOutput| {
-                    matches!(it, RecipeOutput::Submit { request: OperationId(FIRST_CONTENDER_ID), .. })
+                let is_cleanup = |output: &mut RecipeOutput| {
+                    matches!(output, RecipeOutput::Submit { request: OperationId(FIRST_CONTENDER_ID), .. })
                 };
                 self.late_cleanup = out.extract_if(.., is_cleanup).next();
             }
@@ -147,7 +147,7 @@ impl Recipe for LeasedContender {
     fn deadline(&self) -> Option<Time> {
         let contender_deadline = self.contender.as_ref().and_then(Contender::deadline);
         let retry_at = if self.holding.is_some() { self.retry_at } else { Time::NEVER };
-        let timeout = Some(self.acquire_deadline.min(retry_at)).filter(|at| *at != Time::NEVER);
+        let timeout = Some(self.acquire_deadline.min(retry_at)).filter(|time| *time != Time::NEVER);
         [self.lease.deadline(), contender_deadline, timeout].into_iter().flatten().min()
     }
 }

@@ -1,11 +1,11 @@
 //! Clients that compete for a lock, leadership or the permits of a semaphore, and clients that observe the leader.
 //!
-//! They run the real recipes ([`iosdb_store::recipes`]) on the real client. A *claim* is one attempt to acquire, hold
-//! and release the lock, leadership or a permit. Clients that make claims are called *lockers*. The holder of a lock
-//! writes with its fencing token, and the leader of an election also proclaims (publishes) increasing numbers.
-//! The oracle `lock` checks what they report. Once the cluster has healed, holders release at once. A waiter must
-//! then get its turn unless its requests keep failing, so a waiter that is never woken up counts as a liveness
-//! violation.
+//! They run the real recipes ([`iosdb_store::recipes`]) on the real client. A *lock request* is one attempt to acquire,
+//! hold and release the lock, leadership or a permit. Clients that make lock requests are called *lockers*. The holder
+//! of a lock writes with its fencing token, and the leader of an election also proclaims (publishes) increasing
+//! numbers. The oracle `lock` checks what they report. Once the cluster has healed, holders release at once. Each
+//! waiter must then acquire the lock unless its requests keep failing, so a waiter that is never woken up counts as a
+//! liveness violation.
 
 mod contender;
 pub mod oracle;
@@ -41,17 +41,17 @@ use iosdb_store::{
         Target,
     },
 };
-use oracle::{GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, QUEUE_PREFIX, describe_leader, lock_request_noun};
+use oracle::{GUARDED_KEY, LOCK_NAME, LockEvent, LockLog, QUEUE_PREFIX, describe_leader, target_noun};
 use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
-/// The start of the first id range. That range belongs to a client's observer. The client's claims use later ranges.
+/// The start of the first id range, which belongs to a client's observer. The client's lock requests use later ranges.
 const OBSERVER_ID: u64 = LOCK_CLIENT_IDS.start;
-/// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
-/// of these writes.
+/// The operation id of a holder's own writes, as an offset in the id range of its lock request. Nobody waits for the
+/// outcome of these writes.
 const WRITE_ID_OFFSET: u64 = ID_RANGE_SIZE - 1;
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
 /// of 1 %. This value uses 0.9 %, and leaves 0.1 % for the error of the members' clocks.
@@ -63,11 +63,11 @@ const FAILURES_MAX: u8 = 4;
 /// The recipes of one client.
 #[derive(Debug, Default)]
 struct Recipes {
-    claim: Option<SimLockRequest>,
-    /// The number of claims begun, over all incarnations.
+    lock_request: Option<SimLockRequest>,
+    /// The number of lock requests begun, over all incarnations.
     lock_requests_begun: u64,
     observer: Option<RunningRecipe>,
-    /// The locks that lines of the plan have asked for, by id.
+    /// The locks that lines of the plan have requested, by id.
     planned: BTreeMap<u64, planned::PlannedLock>,
 }
 
@@ -85,17 +85,18 @@ struct RunningRecipe {
     requests: RequestLog,
 }
 
+/// A client's current lock request: the recipe, and what the simulated application knows about it.
 #[derive(Debug)]
 struct SimLockRequest {
     running: RunningRecipe,
-    /// The start of the claim's id range.
+    /// The start of the lock request's id range.
     id: u64,
     ttl: Nanos,
-    /// How long the application holds the claim.
+    /// How long the application holds the lock.
     hold_time: Nanos,
-    /// The claim's key and fencing token; `None` until the claim is first held.
+    /// The lock's key and fencing token; `None` until the lock is acquired.
     fence: Option<Fence>,
-    /// When the claim ended, by the recipe's own clock.
+    /// When the lock request ended, by the recipe's own clock.
     ended_at: Option<Time>,
     /// Requests that have failed since the cluster healed.
     failures: u8,
@@ -109,7 +110,7 @@ enum LockStep {
     Input(u64, RecipeInput),
     /// The holder writes with its token.
     Write(Fence),
-    /// The client compacts the history of the store, which may end the watches of others.
+    /// The client compacts the history of the store, which may cancel the watches of other clients.
     Compact,
     /// A delayed write. Its recipe has already been told that the outcome is unknown.
     LateWrite(Bytes),
@@ -137,11 +138,11 @@ impl RunningRecipe {
         outputs.iter().for_each(|output| self.requests.on_output(output));
         let deadline = self.recipe.deadline();
         assert!(
-            deadline.is_none_or(|at| at > local_now),
+            deadline.is_none_or(|deadline| deadline > local_now),
             "a recipe's deadline must be in the future, or its driver spins"
         );
-        let timer = deadline.filter(|at| self.timer.replace(*at) != Some(*at));
-        (outputs, timer.map(|at| self.clock.when(now, at)))
+        let timer = deadline.filter(|deadline| self.timer.replace(*deadline) != Some(*deadline));
+        (outputs, timer.map(|timer_deadline| self.clock.when(now, timer_deadline)))
     }
 }
 
@@ -185,8 +186,8 @@ impl Workload for Locks {
     fn on_event(&self, world: &mut World, event: WorldEvent<'_>) {
         let mut driver = Driver { world };
         match event {
-            WorldEvent::ClientStarted(client) => driver.begin_lock_requests(client),
-            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.end_lock_requests(client),
+            WorldEvent::ClientStarted(client) => driver.start_recipes(client),
+            WorldEvent::ClientCloses(client) | WorldEvent::ClientStops(client) => driver.drop_recipes(client),
             WorldEvent::WorkMustEnd => driver.release_lock_requests(),
             WorldEvent::CalmBegan => driver.resume_lock_requests(),
             _ => {}
@@ -202,7 +203,7 @@ impl Workload for Locks {
     }
 
     fn on_client_output(&self, world: &mut World, client: u8, output: &ClientOutput) -> bool {
-        Driver { world }.pass_to_lock_request(client, output)
+        Driver { world }.pass_to_recipe(client, output)
     }
 
     fn run_line(&self, world: &mut World, line: usize, action: &Action) -> Option<bool> {
@@ -219,14 +220,14 @@ fn unfinished_lock_requests(world: &World) -> Option<&'static str> {
         let store = node.and_then(|node| node.service().store());
         // Exempt a member whose snapshot transfers cannot keep up with the writes. That member has to catch up only
         // after the clients stop.
-        let is_outrun = || {
+        let is_falling_behind = || {
             world.liveness.has_forced_snapshot && world.stable_applied_indexes().max() > node.map(|node| node.applied())
         };
-        store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
+        store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_falling_behind()
     };
     if world.scenario.workload.lockers == 0 {
         None
-    } else if state.clients.iter().any(|recipes| recipes.claim.is_some()) {
+    } else if state.clients.iter().any(|recipes| recipes.lock_request.is_some()) {
         Some("a claim has not ended")
     } else if state.log.has_stale_observer() {
         Some("an observer has not reported the last change of the leader")
@@ -239,12 +240,12 @@ fn unfinished_lock_requests(world: &World) -> Option<&'static str> {
 
 /// A step of a recipe, and the process in which the recipe runs.
 #[derive(Debug)]
-struct ScheduledLockRequest {
+struct ScheduledRecipeStep {
     process: (u8, IncarnationNumber),
     step: LockStep,
 }
 
-impl Step for ScheduledLockRequest {
+impl Step for ScheduledRecipeStep {
     fn fingerprint(&self) -> (u64, u64, u64) {
         (22, self.process.0.into(), self.process.1.into())
     }
@@ -255,9 +256,9 @@ impl Step for ScheduledLockRequest {
 
     fn run(self: Box<Self>, world: &mut World) {
         let client = self.process.0;
-        // A client that is shutting down drops the step. Its next incarnation begins new claims.
+        // A client that is shutting down drops the step. Its next incarnation begins new lock requests.
         if world.clients[usize::from(client)].close_deadline.is_none() {
-            for input in (Driver { world }).step_lock_request(client, self.step) {
+            for input in (Driver { world }).step_recipe(client, self.step) {
                 world.step_client(client, input);
             }
         }
@@ -278,18 +279,18 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracle. Returns false if it is a violation.
-    fn report(&mut self, lock_request_event: LockEvent<'_>) -> bool {
-        self.world.check(|state: &mut State, event| state.log.observe_client(event, lock_request_event))
+    fn notify_oracle(&mut self, lock_event: LockEvent<'_>) -> bool {
+        self.world.check(|state: &mut State, event| state.log.observe_client(event, lock_event))
     }
 
-    fn schedule_lock_request_step(&mut self, client_id: u8, after: Nanos, step: LockStep) {
+    fn schedule_recipe_step(&mut self, client_id: u8, after: Nanos, step: LockStep) {
         let process = self.world.client_process(client_id);
-        self.world.schedule_step(self.world.now() + after, ScheduledLockRequest { process, step });
+        self.world.schedule_step(self.world.now() + after, ScheduledRecipeStep { process, step });
     }
 
-    /// Starts the recipes of a new client process. The clients with the lowest ids make claims, and those with the
-    /// highest ids observe.
-    fn begin_lock_requests(&mut self, client_id: u8) {
+    /// Starts the recipes of a new client process. The clients with the lowest ids are lockers, and those with the
+    /// highest ids are observers.
+    fn start_recipes(&mut self, client_id: u8) {
         let workload = &self.world.scenario.workload;
         let observes = workload.lockers > 0 && self.world.scenario.cluster.clients - client_id <= workload.observers;
         if client_id < workload.lockers {
@@ -297,32 +298,32 @@ impl Driver<'_> {
         }
         if observes {
             self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(LOCK_NAME.as_bytes()), 0));
-            self.report(LockEvent::ObserverBegan(client_id));
-            self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(OBSERVER_ID, RecipeInput::Wake));
+            self.notify_oracle(LockEvent::ObserverBegan(client_id));
+            self.schedule_recipe_step(client_id, Nanos::ZERO, LockStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
 
-    /// Makes the lockers compete again in the calm stretch, the optional last part of a run after the cluster has
+    /// Makes the lockers compete again in the calm period, the optional last part of a run after the cluster has
     /// healed.
     fn resume_lock_requests(&mut self) {
         let lockers = self.world.scenario.workload.lockers.min(self.world.scenario.cluster.clients);
         (0..lockers).for_each(|client_id| self.schedule_lock_request(client_id));
     }
 
-    /// Whether lockers begin new claims and hold them for a while.
-    fn are_lock_requests_contested(&self) -> bool {
+    /// Whether lockers begin new lock requests and hold the lock for a while.
+    fn is_lock_contested(&self) -> bool {
         self.world.phase == Phase::Safety || self.world.liveness.calm.is_running()
     }
 
-    /// Whether all claims must now end: the cluster has healed, and no calm stretch is running.
+    /// Whether all lock requests must now finish: the cluster has healed, and no calm period is running.
     fn are_lock_requests_ending(&self) -> bool {
         matches!(self.world.phase, Phase::Liveness(_)) && !self.world.liveness.calm.is_running()
     }
 
-    /// Drops the recipes of a client whose process ends.
-    fn end_lock_requests(&mut self, client_id: u8) {
+    /// Drops the recipes of a client whose process exits.
+    fn drop_recipes(&mut self, client_id: u8) {
         self.drop_planned_locks(client_id);
-        self.recipes(client_id).claim = None;
+        self.recipes(client_id).lock_request = None;
         self.recipes(client_id).observer = None;
         self.stop_holding(client_id);
     }
@@ -331,12 +332,12 @@ impl Driver<'_> {
         self.recipes(client_id).lock_requests_begun += 1;
         let rng_key = [u64::from(client_id), self.recipes(client_id).lock_requests_begun];
         let pause = self.world.choose.duration((Nanos::ZERO, Nanos::millis(50)), Stream::LockRequest, &rng_key);
-        let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
-        self.schedule_lock_request_step(client_id, at.since(self.world.now()), LockStep::Begin);
+        let due_at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
+        self.schedule_recipe_step(client_id, due_at.since(self.world.now()), LockStep::Begin);
     }
 
     /// Passes a client's output to the recipe that it belongs to. Returns false if the output belongs to no recipe.
-    fn pass_to_lock_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
+    fn pass_to_recipe(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (id, input) = match output {
             ClientOutput::Complete { operation, outcome } if LOCK_CLIENT_IDS.contains(&operation.0) => {
                 let request = OperationId(operation.0 % ID_RANGE_SIZE);
@@ -345,23 +346,23 @@ impl Driver<'_> {
             ClientOutput::Events { watch, payload, .. } if LOCK_CLIENT_IDS.contains(&watch.0) => {
                 (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE_SIZE), payload: payload.clone() })
             }
-            ClientOutput::WatchEnded { watch, why } if LOCK_CLIENT_IDS.contains(&watch.0) => {
-                sometimes!(self.world.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
+            ClientOutput::WatchEnded { watch, why: reason } if LOCK_CLIENT_IDS.contains(&watch.0) => {
+                sometimes!(self.world.outcome, RecipeWatchCompacted, *reason != WatchEnd::Closed);
                 (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE_SIZE) })
             }
             _ => return false,
         };
         if id % ID_RANGE_SIZE != WRITE_ID_OFFSET {
-            self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id - id % ID_RANGE_SIZE, input));
+            self.schedule_recipe_step(client_id, Nanos::ZERO, LockStep::Input(id - id % ID_RANGE_SIZE, input));
         }
         true
     }
 
     /// Processes an event for a recipe. Returns the inputs for the client.
-    fn step_lock_request(&mut self, client_id: u8, step: LockStep) -> Vec<ClientInput> {
+    fn step_recipe(&mut self, client_id: u8, step: LockStep) -> Vec<ClientInput> {
         let (id, input) = match step {
             // Ignore an outdated `Begin`, which was scheduled in an earlier phase.
-            LockStep::Begin if !self.are_lock_requests_contested() || self.recipes(client_id).claim.is_some() => {
+            LockStep::Begin if !self.is_lock_contested() || self.recipes(client_id).lock_request.is_some() => {
                 return Vec::new();
             }
             LockStep::Begin => (self.new_lock_request(client_id), RecipeInput::Wake),
@@ -379,7 +380,7 @@ impl Driver<'_> {
         let now = self.world.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
-            Recipes { claim: Some(SimLockRequest { running, id: current, .. }), .. } if id == *current => {
+            Recipes { lock_request: Some(SimLockRequest { running, id: current, .. }), .. } if id == *current => {
                 (running.step(now, input), running.clock)
             }
             Recipes { planned, .. } => match planned.get_mut(&id) {
@@ -387,8 +388,8 @@ impl Driver<'_> {
                 None => return Vec::new(),
             },
         };
-        if let Some(at) = timer {
-            self.schedule_lock_request_step(client_id, at.since(now), LockStep::Input(id, RecipeInput::Wake));
+        if let Some(due_at) = timer {
+            self.schedule_recipe_step(client_id, due_at.since(now), LockStep::Input(id, RecipeInput::Wake));
         }
         let perform = |output| match output {
             RecipeOutput::Submit { request, execution_mode, payload, deadline } => {
@@ -404,7 +405,7 @@ impl Driver<'_> {
             }
             RecipeOutput::Report(report) => {
                 if let Report::Ended(end) = &report {
-                    self.report(LockEvent::Ended { client: client_id, end, is_rejected });
+                    self.notify_oracle(LockEvent::Ended { client: client_id, end, is_rejected });
                     self.world.emit(Kind::RecipeEnded { client: client_id, end });
                 }
                 self.handle_report(client_id, id, clock, report);
@@ -418,23 +419,26 @@ impl Driver<'_> {
         outputs.into_iter().filter_map(perform).collect()
     }
 
-    /// Creates the client's next claim and returns its id.
+    /// Creates the client's next lock request and returns its id.
     fn new_lock_request(&mut self, client_id: u8) -> u64 {
         let lock_requests_begun = self.recipes(client_id).lock_requests_begun;
         let choose = self.world.choose;
         let workload = &self.world.scenario.workload;
         let rng_key = [u64::from(client_id), lock_requests_begun, 1];
-        let draw = |low: u64, high: u64, salt| {
+        let sample_duration = |low: u64, high: u64, salt| {
             choose.duration(
                 (Nanos::millis(low), Nanos::millis(high)),
                 Stream::LockRequest,
                 &[rng_key[0], rng_key[1], rng_key[2], salt],
             )
         };
-        let timeout =
-            if choose.chance(250_000, Stream::LockRequest, &rng_key) { draw(1, 500, 0) } else { Nanos::secs(600) };
+        let timeout = if choose.chance(250_000, Stream::LockRequest, &rng_key) {
+            sample_duration(1, 500, 0)
+        } else {
+            Nanos::secs(600)
+        };
         let (ttl, hold_time) = match workload.lease {
-            Nanos::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
+            Nanos::ZERO => (sample_duration(150, LEASE_MAX.0 / 1_000_000, 1), sample_duration(0, 300, 2)),
             ttl => (ttl, self.world.scenario.run),
         };
         let target = match workload.claim {
@@ -452,19 +456,19 @@ impl Driver<'_> {
         );
         let running = match workload.claim {
             LockRequestKind::Contender => {
-                let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Nanos::FOREVER };
+                let timeout = if workload.claim_faults { sample_duration(10, 200, 3) } else { Nanos::FOREVER };
                 RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline, timeout), skew)
             }
             _ => RunningRecipe::new(recipe, skew),
         };
         let id = OBSERVER_ID + lock_requests_begun * ID_RANGE_SIZE;
-        self.recipes(client_id).claim =
+        self.recipes(client_id).lock_request =
             Some(SimLockRequest { running, id, ttl, hold_time, fence: None, ended_at: None, failures: 0 });
         id
     }
 
     /// Converts a recipe's request into an input for the client. With `claim_faults=on`, some requests time out early
-    /// and may still take effect later, and some proclamations are refused as if the store had reached its quota.
+    /// and may still take effect later, and some proclamations are rejected as if the store had reached its quota.
     fn submit_for_recipe(
         &mut self,
         client_id: u8,
@@ -490,7 +494,7 @@ impl Driver<'_> {
             }
             Some(1 | 2) if is_proclamation(&payload) => {
                 let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Full { limit: 0 }) };
-                self.pass_to_lock_request(client_id, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_recipe(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             // Delay the write, so that later writes can overtake it. That can happen in practice: a session keeps its
@@ -498,9 +502,9 @@ impl Driver<'_> {
             Some(3) if execution_mode == ExecutionMode::Write => {
                 let delay =
                     self.world.choose.duration((Nanos::ZERO, Nanos::millis(200)), Stream::LockRequest, &rng_key[..4]);
-                self.schedule_lock_request_step(client_id, delay, LockStep::LateWrite(payload));
+                self.schedule_recipe_step(client_id, delay, LockStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
-                self.pass_to_lock_request(client_id, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_recipe(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             _ => recipe_deadline,
@@ -527,25 +531,28 @@ impl Driver<'_> {
             }
             Report::Ended(_) if id == OBSERVER_ID => {
                 self.recipes(client_id).observer = None;
-                self.report(LockEvent::ObserverEnded(client_id));
+                self.notify_oracle(LockEvent::ObserverEnded(client_id));
             }
             Report::Ended(end) => {
                 sometimes!(self.world.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.world.outcome, ClaimGivenUp, end == End::TimedOut);
-                self.recipes(client_id).claim.as_mut().expect("a recipe that is no observer is a claim").ended_at =
-                    Some(clock.at(now));
+                self.recipes(client_id)
+                    .lock_request
+                    .as_mut()
+                    .expect("a recipe that is no observer is a claim")
+                    .ended_at = Some(clock.at(now));
                 self.stop_holding(client_id);
             }
             Report::Retrying { .. } => {
-                if let Some(claim) = self.recipes(client_id).claim.as_mut().filter(|claim| is_ending && claim.id == id)
+                if let Some(lock_request) = self
+                    .recipes(client_id)
+                    .lock_request
+                    .as_mut()
+                    .filter(|lock_request| is_ending && lock_request.id == id)
                 {
-                    claim.failures = claim.failures.saturating_add(1);
-                    if claim.failures == FAILURES_MAX {
-                        self.schedule_lock_request_step(
-                            client_id,
-                            Nanos::ZERO,
-                            LockStep::Input(id, RecipeInput::Release),
-                        );
+                    lock_request.failures = lock_request.failures.saturating_add(1);
+                    if lock_request.failures == FAILURES_MAX {
+                        self.schedule_recipe_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
                     }
                 }
             }
@@ -558,7 +565,7 @@ impl Driver<'_> {
             Report::NotProclaimed { .. } => self.world.outcome.coverage.insert(CoveragePoint::ProclamationRefused),
             Report::Leader(leader) => {
                 let leader = leader.as_ref();
-                if self.report(LockEvent::LeaderObserved { client: client_id, leader }) {
+                if self.notify_oracle(LockEvent::LeaderObserved { client: client_id, leader }) {
                     self.world
                         .trace_client_action(client_id, "observes", || format!("observes {}", describe_leader(leader)));
                 }
@@ -567,92 +574,97 @@ impl Driver<'_> {
         }
     }
 
-    /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
+    /// Called when the application learns that it holds the lock. `holding.until` is in simulated time.
     fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.world.scenario.workload;
         let kind = workload.claim;
         let should_compact = workload.claim_faults;
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
-        let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
+        let fence = holding.fence.clone();
+        let salt = holding.fence.as_ref().map_or(id, |fence| fence.token.0);
         if self.start_holding(client_id, &holding) {
             self.world.outcome.coverage.record_variant(&kind);
             let is_ending = self.are_lock_requests_ending();
-            let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
-            let hold_time = if is_ending { Nanos::ZERO } else { claim.hold_time };
-            claim.fence = fence;
-            self.schedule_lock_request_step(client_id, hold_time, LockStep::Input(id, RecipeInput::Release));
+            let lock_request =
+                self.recipes(client_id).lock_request.as_mut().expect("only a claim reports that it is held");
+            let hold_time = if is_ending { Nanos::ZERO } else { lock_request.hold_time };
+            lock_request.fence = fence;
+            self.schedule_recipe_step(client_id, hold_time, LockStep::Input(id, RecipeInput::Release));
             let choose = self.world.choose;
             let time_during_hold =
                 |rng_key: &[u64]| choose.duration((Nanos::ZERO, hold_time), Stream::LockRequest, rng_key);
             if let Some(fence) = exclusive_fence.clone() {
-                // If the cluster does not answer this write, the client retries it, even after the lock is lost.
-                self.schedule_lock_request_step(
+                // If the cluster does not respond to this write, the client retries it, even after the lock is lost.
+                self.schedule_recipe_step(
                     client_id,
                     time_during_hold(&[u64::from(client_id), salt]),
                     LockStep::Write(fence),
                 );
             }
             if should_compact {
-                self.schedule_lock_request_step(client_id, time_during_hold(&[id, salt, 0]), LockStep::Compact);
+                self.schedule_recipe_step(client_id, time_during_hold(&[id, salt, 0]), LockStep::Compact);
             }
             if kind == LockRequestKind::Election {
                 let mut times = [1, 2, 3, 4].map(|nth| time_during_hold(&[id, salt, nth]));
                 times.sort_unstable();
                 for (value, after) in (1_u8..).zip(times) {
                     let value = Bytes::from(value.to_string());
-                    self.schedule_lock_request_step(
-                        client_id,
-                        after,
-                        LockStep::Input(id, RecipeInput::Proclaim { value }),
-                    );
+                    self.schedule_recipe_step(client_id, after, LockStep::Input(id, RecipeInput::Proclaim { value }));
                 }
             }
         }
         if let Some(fence) = exclusive_fence {
-            self.schedule_lock_request_step(client_id, Nanos::millis(1), LockStep::Write(fence));
+            self.schedule_recipe_step(client_id, Nanos::millis(1), LockStep::Write(fence));
         }
     }
 
-    /// Returns whether the claim is newly held.
+    /// Reports to the oracle that the client holds the lock. Returns whether the lock is newly acquired.
     fn start_holding(&mut self, client_id: u8, holding: &Holding) -> bool {
         let is_new = self.state().log.holding(client_id).is_none_or(|before| before.fence != holding.fence);
-        if self.report(LockEvent::Held { client: client_id, holding })
+        if self.notify_oracle(LockEvent::Held { client: client_id, holding })
             && is_new
             && let Some(Fence { token, .. }) = holding.fence
         {
-            let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
-            self.world.trace_client_action(client_id, "holds", || {
-                format!("gets {lock_request_noun}, with the token {token}")
-            });
+            let target_noun = target_noun(self.world.scenario.workload.claim);
+            self.world
+                .trace_client_action(client_id, "holds", || format!("gets {target_noun}, with the token {token}"));
         }
         is_new
     }
 
     fn stop_holding(&mut self, client_id: u8) {
         if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.state().log.holding(client_id) {
-            let lock_request_noun = lock_request_noun(self.world.scenario.workload.claim);
-            let text = || format!("knows that it does not hold {lock_request_noun} with the token {token} any more");
+            let target_noun = target_noun(self.world.scenario.workload.claim);
+            let text = || format!("knows that it does not hold {target_noun} with the token {token} any more");
             self.world.trace_client_action(client_id, "stops holding", text);
         }
-        self.report(LockEvent::Dropped(client_id));
+        self.notify_oracle(LockEvent::Dropped(client_id));
     }
 
-    /// Cleans up a finished claim. `is_store_reply` says whether the recipe's last input was a reply from the store.
+    /// Cleans up a finished lock request. `is_store_reply` says whether the recipe's last input was a reply from the
+    /// store.
     fn finish_lock_request(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
         let now = self.world.now();
-        let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // A claim that has ended tries to revoke its lease, and gives up after one TTL. So if a reply from the store
-        // finishes the claim before that TTL has passed, the lease has been revoked.
-        let is_revoked =
-            is_store_reply && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
-        if let Some(fence) = claim.fence.filter(|_| is_revoked) {
-            self.report(LockEvent::Released { client: client_id, fence: &fence });
+        let Some(lock_request) = self.recipes(client_id).lock_request.take_if(|lock_request| lock_request.id == id)
+        else {
+            return;
+        };
+        // A lock request that has ended tries to revoke its lease, and gives up after one TTL. So if a reply from the
+        // store finishes the recipe before that TTL has passed, the lease has been revoked.
+        let is_revoked = is_store_reply
+            && lock_request
+                .ended_at
+                .is_some_and(|ended_at| lock_request.running.clock.at(now) < ended_at + lock_request.ttl);
+        if let Some(fence) = lock_request.fence.filter(|_| is_revoked) {
+            self.notify_oracle(LockEvent::Released { client: client_id, fence: &fence });
         }
-        if self.are_lock_requests_contested() {
+        if self.is_lock_contested() {
             self.schedule_lock_request(client_id);
         }
     }
 
+    /// Builds the holder's write of its fencing token to [`GUARDED_KEY`]. If the workload uses `tokens`, the write
+    /// takes effect only while the lock is still held.
     fn write_guarded(&mut self, client_id: u8, fence: &Fence) -> Option<ClientInput> {
         let token = fence.token.to_string();
         let put = Operation::put(GUARDED_KEY, token.as_bytes());
@@ -664,7 +676,7 @@ impl Driver<'_> {
     }
 
     fn submit_write(&mut self, client_id: u8, payload: Bytes) -> Option<ClientInput> {
-        let operation = OperationId(self.recipes(client_id).claim.as_ref()?.id + WRITE_ID_OFFSET);
+        let operation = OperationId(self.recipes(client_id).lock_request.as_ref()?.id + WRITE_ID_OFFSET);
         let deadline = self.world.now() + self.world.scenario.cluster.client_deadline;
         Some(ClientInput::Submit {
             operation,
@@ -676,7 +688,7 @@ impl Driver<'_> {
         })
     }
 
-    /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give up
+    /// Makes holders release their locks once the cluster has healed. If the workload sets `lease`, waiters give up
     /// too, because a dead holder's lease could outlast the run. Waiters also give up if the cluster is too slow to
     /// refresh all their leases.
     fn release_lock_requests(&mut self) {
@@ -685,19 +697,26 @@ impl Driver<'_> {
         for client_id in 0..self.world.scenario.cluster.clients {
             self.drop_planned_locks(client_id);
             let should_release = do_waiters_give_up || self.state().log.holding(client_id).is_some();
-            if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
-                self.schedule_lock_request_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
+            if let Some(id) = self
+                .recipes(client_id)
+                .lock_request
+                .as_ref()
+                .map(|lock_request| lock_request.id)
+                .filter(|_| should_release)
+            {
+                self.schedule_recipe_step(client_id, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
             }
         }
     }
 
-    /// Whether the claims need more refreshes than the cluster can commit. Each claim refreshes its lease three times
-    /// per TTL.
+    /// Whether the lock requests need more refreshes than the cluster can commit. Each of them refreshes its lease
+    /// three times per TTL.
     fn do_refreshes_exceed_capacity(&self) -> bool {
         let (shortest, longest) = self.world.scenario.network.delay;
         let mean_round_trip = shortest + longest;
-        let claims = self.state().clients.iter().filter_map(|recipes| recipes.claim.as_ref());
-        let load_percent: u64 = claims.map(|claim| 100 * mean_round_trip.times(3).0 / claim.ttl.0).sum();
+        let lock_requests = self.state().clients.iter().filter_map(|recipes| recipes.lock_request.as_ref());
+        let load_percent: u64 =
+            lock_requests.map(|lock_request| 100 * mean_round_trip.times(3).0 / lock_request.ttl.0).sum();
         self.world.oracles.availability.commits_one_by_one(&self.world.scenario) && load_percent >= 100
     }
 }

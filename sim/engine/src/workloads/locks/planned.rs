@@ -1,4 +1,4 @@
-//! The lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
+//! Runs the plan's lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
 
 use super::{Driver, ID_RANGE_SIZE, LockStep, OBSERVER_ID, RunningRecipe};
 use crate::{
@@ -31,8 +31,9 @@ enum State {
 impl Driver<'_> {
     /// Returns false for a `lock` that the client holds or awaits, and for an `unlock` without a `lock`.
     pub(super) fn request_lock(&mut self, line: usize, client: u8, request: &LockAction) -> bool {
-        let of_name = self.recipes(client).planned.iter().filter(|(_, lock)| lock.name == request.name);
-        let current = of_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
+        let with_same_name = self.recipes(client).planned.iter().filter(|(_, lock)| lock.name == request.name);
+        let current =
+            with_same_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
         match (request.ttl, current) {
             (Some(ttl), None | Some((_, State::Ended))) => {
                 let id = FIRST_ID + line as u64 * ID_RANGE_SIZE;
@@ -43,12 +44,12 @@ impl Driver<'_> {
                     RunningRecipe::new(LockRequest::new(options, self.world.choose.u64(Stream::LockRequest, &[id])), 0);
                 let state = State::Acquiring { operation: self.world.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
-                self.schedule_lock_request_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Wake));
+                self.schedule_recipe_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
-                self.schedule_lock_request_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
+                self.schedule_recipe_step(client, Nanos::ZERO, LockStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
                 let operation = self.world.begin_unrecorded(line, client, request, false);
@@ -90,8 +91,8 @@ impl Driver<'_> {
             }
             (RecipeOutput::Report(Report::Ended(end)), State::Acquiring { operation }) => {
                 lock.state = State::Ended;
-                let why = if let End::Failed(why) = &end { why } else { "the client gives up waiting" };
-                self.end_lock_operation(client, operation, Some(why));
+                let reason = if let End::Failed(message) = &end { message } else { "the client gives up waiting" };
+                self.end_lock_operation(client, operation, Some(reason));
             }
             (RecipeOutput::Report(Report::Ended(_)), _) => {
                 lock.state = State::Ended;
@@ -108,8 +109,8 @@ impl Driver<'_> {
         };
         let holders =
             self.state().clients.iter().enumerate().filter(|(_, recipes)| recipes.planned.values().any(is_held));
-        if let [one, other, ..] = holders.map(|(client, _)| client).collect::<Vec<_>>()[..] {
-            self.world.report_violation(Oracle::Lock, format!("c{one} and c{other} both hold the lock {name}"));
+        if let [first, second, ..] = holders.map(|(client, _)| client).collect::<Vec<_>>()[..] {
+            self.world.report_violation(Oracle::Lock, format!("c{first} and c{second} both hold the lock {name}"));
         }
     }
 

@@ -1,6 +1,7 @@
 //! For the oracle `wakeup`: finds recipes that are still waiting although the awaited event has happened.
 //!
-//! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
+//! A recipe is a client's state machine: a request for a lock, a semaphore permit or leadership, or an observer of an
+//! election.
 
 use super::{Recipes, SimLockRequest, is_proclamation, oracle::LockLog};
 use crate::oracles::waiters::{ClientWaits, RecipeWait, Waiter};
@@ -17,12 +18,12 @@ pub(super) struct RequestLog {
     pending_refreshes: Vec<OperationId>,
     /// The pending requests other than refreshes.
     pending: Vec<OperationId>,
-    /// The number of requests that have ended, plus the reported retries. Successful refreshes do not count, because a
-    /// waiting claim keeps refreshing its lease whether or not it is stuck.
+    /// The number of completed requests, plus the reported retries. Successful refreshes do not count, because a waiter
+    /// keeps refreshing its lease whether or not it is stuck.
     attempts_ended: u64,
-    /// The key that a claim used in its latest attempt to enter the queue.
+    /// The key that a lock request used in its latest attempt to enter the queue.
     queue_key: Option<Bytes>,
-    /// Whether the application has given a new value, and the recipe has not acted since.
+    /// Whether the application has given a new value to proclaim, and the recipe has not sent it yet.
     pub(super) has_new_value: bool,
 }
 
@@ -54,7 +55,7 @@ impl RequestLog {
     }
 }
 
-/// The key in the condition of a transaction. Every transaction of a claim compares the claim's own key.
+/// The key in the condition of a transaction. Every transaction of a lock request compares the request's own key.
 fn compared_key(payload: &[u8]) -> Option<Bytes> {
     let Operation::If { compares, .. } = List::<Operation<'_>>::new(payload).items().next()? else { return None };
     let Keys::One(key) = compares.items().next()?.keys else { return None };
@@ -62,34 +63,37 @@ fn compared_key(payload: &[u8]) -> Option<Bytes> {
 }
 
 impl Recipes {
-    /// The client's claim, if it has not ended, and waits for its turn or has a value to proclaim.
+    /// The client's lock request, if it has not ended, and waits in the queue or has a value to proclaim.
     fn waiting_lock_request(&self) -> Option<&SimLockRequest> {
-        self.claim
-            .as_ref()
-            .filter(|claim| (claim.fence.is_none() || claim.running.requests.has_new_value) && claim.ended_at.is_none())
+        self.lock_request.as_ref().filter(|lock_request| {
+            (lock_request.fence.is_none() || lock_request.running.requests.has_new_value)
+                && lock_request.ended_at.is_none()
+        })
     }
 
     fn has_waiter(&self) -> bool {
         self.observer.is_some()
-            || self.waiting_lock_request().is_some_and(|claim| claim.running.requests.queue_key.is_some())
+            || self.waiting_lock_request().is_some_and(|lock_request| lock_request.running.requests.queue_key.is_some())
     }
 
     fn is_refreshing(&self) -> bool {
-        self.claim.as_ref().is_some_and(|claim| !claim.running.requests.pending_refreshes.is_empty())
+        self.lock_request
+            .as_ref()
+            .is_some_and(|lock_request| !lock_request.running.requests.pending_refreshes.is_empty())
     }
 
-    pub(super) fn add_waits(&self, client_id: u8, claims: &LockLog, permits: u8, client: &mut ClientWaits) {
-        let claim = self.waiting_lock_request().and_then(|SimLockRequest { running, id, .. }| {
-            let is_its_turn = claims.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
-            is_its_turn.then_some(RecipeWait::LockRequest {
+    pub(super) fn add_waits(&self, client_id: u8, log: &LockLog, permits: u8, client: &mut ClientWaits) {
+        let lock_wait = self.waiting_lock_request().and_then(|SimLockRequest { running, id, .. }| {
+            let is_eligible = log.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
+            is_eligible.then_some(RecipeWait::LockRequest {
                 id: *id,
                 attempts_ended: running.requests.attempts_ended_if_idle()?,
             })
         });
-        let observer = self.observer.as_ref().filter(|_| claims.is_stale_observer(client_id));
+        let observer = self.observer.as_ref().filter(|_| log.is_stale_observer(client_id));
         let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());
         let waits =
-            claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }));
+            lock_wait.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }));
         client.waiters.extend(waits.map(Waiter::Recipe));
         client.has_waiter |= self.has_waiter();
         client.is_refreshing |= self.is_refreshing();

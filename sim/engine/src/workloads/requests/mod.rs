@@ -42,7 +42,7 @@ const FIRST_ID: u64 = REQUEST_IDS.start;
 /// The maximum number of requests per bank client.
 const BANK_REQUESTS_MAX: u64 = 40;
 const RANDOM_REQUESTS_MAX: u64 = 80;
-/// How often a client without other such requests may begin an undo.
+/// The number of chances to begin an undo that a client gets if it sends no bank or random requests.
 const UNDO_CHANCES_MAX: u64 = 40;
 
 #[derive(Clone, Debug, Default)]
@@ -128,7 +128,7 @@ impl Step for NextRequest {
     }
 }
 
-/// The keys for one request of a client that would use `own` if keys were not shared.
+/// Chooses the group of keys for one request. It is always `own`, unless the workload has `shared_keys`.
 pub fn generate_key_group(scenario: &Scenario, own: KeyGroup, random: &mut Random) -> KeyGroup {
     let workload = &scenario.workload;
     match workload.shared_keys.then(|| random.below(16)) {
@@ -148,8 +148,9 @@ impl Driver<'_> {
         client_id < self.world.scenario.workload.random_clients
     }
 
-    /// A client that also sends random requests takes turns.
-    fn is_bank_turn(&self, client_id: u8, number: u64) -> bool {
+    /// Whether the client's request with this number is a bank request. For a client that also sends random requests,
+    /// every fourth is.
+    fn is_bank_request(&self, client_id: u8, number: u64) -> bool {
         client_id < self.world.scenario.workload.bank_clients
             && (number.is_multiple_of(4) || !self.sends_random_requests(client_id))
     }
@@ -173,8 +174,8 @@ impl Driver<'_> {
             let pause_max = if client.undo_client.is_busy() { Nanos::ZERO } else { pause_max };
             let pause =
                 self.world.choose.duration((Nanos::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
-            let at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
-            self.world.schedule_step(at, NextRequest { process: self.world.client_process(client_id) });
+            let due_at = self.world.scenario.workload.end_of_pause(self.world.now(), pause);
+            self.world.schedule_step(due_at, NextRequest { process: self.world.client_process(client_id) });
         }
     }
 
@@ -192,7 +193,7 @@ impl Driver<'_> {
             && let Some(request) = self.next_undo_request(client_id, number)
         {
             (request.into(), Some(ReadMode::Leader))
-        } else if self.is_bank_turn(client_id, number) {
+        } else if self.is_bank_request(client_id, number) {
             (self.bank_request(client_id), Some(ReadMode::Leader))
         } else if self.sends_random_requests(client_id) {
             let mut random = Random::new(self.world.choose, client_id, number as u32);
@@ -233,12 +234,12 @@ impl Driver<'_> {
         let latest = self.world.change_log.latest();
         let choose = self.world.choose;
         let StoreClient { requests_begun: number, pair_lease: lease, .. } = self.client(client_id);
-        let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
+        let sample = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
         let [from, to] =
-            [0, draw(1, 3, 0)].map(|shift| format!("account/{}", (draw(0, 3, 1) + shift) % 4).into_bytes());
-        let amount = draw(1, 100, 2) as i64;
+            [0, sample(1, 3, 0)].map(|shift| format!("account/{}", (sample(0, 3, 1) + shift) % 4).into_bytes());
+        let amount = sample(1, 100, 2) as i64;
         let withdraw = Operation::Increment { key: &from, by: -amount };
-        match (lease.take(), if latest < Revision(2) { 0 } else { draw(0, 9, 3) }) {
+        match (lease.take(), if latest < Revision(2) { 0 } else { sample(0, 9, 3) }) {
             (Some(lease), _) => {
                 let keys = ["a", "b"].map(|half| format!("pair/{lease}/{half}").into_bytes());
                 encode_list(&[&keys[0], &keys[1]].map(|key| Operation::put_with_lease(key, b"", lease)))
@@ -248,15 +249,15 @@ impl Driver<'_> {
             (_, 4..6) => encode_list(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
             (_, 6) => {
                 let lease = *lease.insert(LeaseId(FIRST_ID + (u64::from(client_id) << 32) + *number));
-                encode_list(&[Operation::Grant { lease, ttl: Nanos::millis(draw(100, 1000, 4)) }])
+                encode_list(&[Operation::Grant { lease, ttl: Nanos::millis(sample(100, 1000, 4)) }])
             }
             _ => {
                 // A restored cluster has no revisions before its first change.
                 let max_lookback = iosdb_checker::history::store::change_count(latest).saturating_sub(1).min(100);
-                let at = Revision(draw(latest.0 - max_lookback, latest.0, 5));
+                let revision = Revision(sample(latest.0 - max_lookback, latest.0, 5));
                 let mut end = Vec::new();
                 let accounts = Keys::with_prefix(ACCOUNT_PREFIX, b"", &mut end);
-                encode_list(&[Operation::Range(Range { at, ..Range::new(accounts) })])
+                encode_list(&[Operation::Range(Range { at: revision, ..Range::new(accounts) })])
             }
         }
     }
@@ -283,7 +284,7 @@ impl Driver<'_> {
         if let Outcome::Done { .. } = outcome {
             let is_random = self.sends_random_requests(client_id);
             sometimes!(self.world.outcome, RandomAnswered, is_random);
-            sometimes!(self.world.outcome, BankAnswered, self.is_bank_turn(client_id, id - FIRST_ID));
+            sometimes!(self.world.outcome, BankAnswered, self.is_bank_request(client_id, id - FIRST_ID));
             sometimes!(
                 self.world.outcome,
                 Authenticated,

@@ -42,10 +42,10 @@ impl UndoClient {
 }
 
 impl Undo {
-    /// Draws an undo of some of the latest changes of `keys`. `None` if these keys have no changes.
-    fn draw(random: &mut Random, model: &StoreModel, keys: Keys<'_>) -> Option<Self> {
+    /// Generates an undo of some of the latest changes of `keys`. Returns `None` if these keys have no changes.
+    fn generate(random: &mut Random, model: &StoreModel, keys: Keys<'_>) -> Option<Self> {
         let end = model.state().revision.next();
-        let recent = model.changes_in(Revision(0), end).iter().rev().filter(|it| keys.contains(&it.after.key));
+        let recent = model.changes_in(Revision(0), end).iter().rev().filter(|change| keys.contains(&change.after.key));
         let first = recent.take(1 + random.below(6) as usize).last()?.revision;
         let last = *random.pick(&[first, first, Revision(first.0.midpoint(end.0)), Revision(0)]);
         let scope = Scope { first, last, deletions_only: random.below(4) == 0, with_leases: random.below(2) == 0 };
@@ -66,8 +66,8 @@ impl Driver<'_> {
         self.world.scenario.workload.undo && (client_id == 0 || self.sends_random_requests(client_id))
     }
 
-    /// Draws the client's request with this number: a step of an undo, a write that interferes with an undo, or a
-    /// listing of leases. `None` if the client should send an ordinary random request.
+    /// Generates the client's request with this number: a step of an undo, a write that interferes with an undo, or a
+    /// listing of leases. Returns `None` if the client should send an ordinary random request.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let mut random = Random::new(self.world.choose, client_id, !(number as u32));
         let group = generate_key_group(&self.world.scenario, KeyGroup::RANDOM, &mut random);
@@ -76,7 +76,8 @@ impl Driver<'_> {
         }
         let keys = group.starting_at(group.keys[random.below(3) as usize]);
         if self.client(client_id).undo_client.undo.is_none() && random.below(5) == 0 {
-            self.client(client_id).undo_client.undo = Undo::draw(&mut random, &self.world.oracles.model.model, keys);
+            self.client(client_id).undo_client.undo =
+                Undo::generate(&mut random, &self.world.oracles.model.model, keys);
         }
         let client = &mut self.client(client_id).undo_client;
         let Some(undo) = &mut client.undo else {

@@ -1,4 +1,4 @@
-//! The oracle `undo`.
+//! The oracle `undo`, which checks the writes and reports of an undo.
 //!
 //! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
 //! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
@@ -46,7 +46,7 @@ impl Undos {
         let mut newer = newer.iter().filter(|change| change.after.key == step.key);
         let is_report_correct = match step.action {
             Action::Restore | Action::Delete => {
-                newer.any(|change| content_after(change) == step.wanted.map(|it| (it.value, it.lease)))
+                newer.any(|change| content_after(change) == step.wanted.map(|wanted| (wanted.value, wanted.lease)))
             }
             Action::Conflict => {
                 if step.changed <= scope.last {
@@ -80,10 +80,14 @@ fn check_writes(
         let earlier = model.changes_in(Revision(0), write.revision).iter();
         let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
         let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
-        let fail =
-            |what: &str| Err(format!("an undo {what}: \"{}\", {}", write.after.key.escape_ascii(), cited(&scope)));
+        let fail = |problem: &str| {
+            Err(format!("an undo {problem}: \"{}\", {}", write.after.key.escape_ascii(), cited(&scope)))
+        };
         // The store cannot know of a key that was deleted before the oldest revision in the history.
-        if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
+        if earlier
+            .last()
+            .is_some_and(|change| change.revision > scope.last && !(change.deleted && change.revision < oldest))
+        {
             return fail("overwrites a newer change");
         }
         let Some(undone) = last_change_until(scope.last).filter(|change| change.revision >= scope.first) else {

@@ -3,8 +3,8 @@
 //!
 //! The first client and the simulated operator act as the user `root`. The first client is the administrator: it sets
 //! up users and roles, turns authentication on, and then changes users and roles at random. This file calls every other
-//! client a *tenant*. A tenant logs in as one of two users, whose rights are granted and revoked over time. Tenants
-//! also attempt administrative requests, and try to hijack other users' sessions.
+//! client a *tenant*. A tenant logs in as one of two users, whose permissions are granted and revoked over time.
+//! Tenants also attempt administrative requests, and try to hijack other users' sessions.
 
 use super::Driver;
 use crate::{
@@ -37,14 +37,14 @@ const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"~a\0", b"~b/"),
     (b"~b", b"\0"),
 ];
-/// The only user who gets limits, because the oracles of progress expect that tenants are served.
+/// The only user who gets limits. Tenants get none, because the liveness oracles expect their requests to be served.
 pub const LIMITED_USER: &str = "eve";
 const LIMITED_ROLES: [&str; 2] = ["c", "d"];
 const LOW_LIMITS: UserLimits =
     UserLimits { requests_per_second: NonZeroU32::new(4), watches: NonZeroU32::new(1), leases: NonZeroU32::new(1) };
 /// Prefixes of the keys of random requests. The first contains the others.
 const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
-/// Follows [`SETUP`] in a run with `user_limits`.
+/// The requests that the administrator sends after [`SETUP`] in a run with `user_limits`.
 const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
     AuthRequest::SetTokenTtl(Nanos::secs(2)),
     AuthRequest::SetQuota { prefix: b"~a", limit: Some(300) },
@@ -58,7 +58,8 @@ const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
 /// machine. The state machine ignores responses with such tags.
 const FIRST_TAG: u64 = 1 << 50;
 
-fn lacks_effect_of(users: &Users, request: &AuthRequest<'_>) -> bool {
+/// Whether this request of the setup still has to be sent, because `users` does not show its effect.
+fn is_still_needed(users: &Users, request: &AuthRequest<'_>) -> bool {
     match *request {
         AuthRequest::AddUser { name, .. } => !users.users.contains_key(name),
         AuthRequest::AddRole { name } => !users.roles.contains_key(name),
@@ -79,14 +80,15 @@ fn random_request(users: &Users, random: &mut Random) -> Bytes {
     let (key, end) = *random.pick(&INTERVALS);
     let password = format!("p{}", users.status.revision);
     let held_role = users.users.get(name).and_then(|user| user.roles.last()).map_or(role_to_grant, String::as_str);
-    let held_permission = users.roles.get(role).filter(|all| !all.is_empty()).map(|all| random.pick(all));
+    let held_permission =
+        users.roles.get(role).filter(|permissions| !permissions.is_empty()).map(|permissions| random.pick(permissions));
     let request = match random.below(35) {
         0..10 => {
             let allow = *random.pick(&[Allow::Read, Allow::Write, Allow::Write, Allow::ReadWrite]);
             AuthRequest::GrantPermission { role, key, end, allow }
         }
         10..15 => {
-            let (key, end) = held_permission.map_or((key, end), |it| (&it.key, &it.end));
+            let (key, end) = held_permission.map_or((key, end), |permission| (&permission.key, &permission.end));
             AuthRequest::RevokePermission { role, key, end }
         }
         15..19 => AuthRequest::GrantRole { user: name, role: role_to_grant },
@@ -102,7 +104,7 @@ fn random_request(users: &Users, random: &mut Random) -> Bytes {
     request.to_bytes()
 }
 
-/// A random request about limits, quotas and the lifetime of tokens. Some must fail.
+/// A random request about limits, quotas and the lifetime of tokens. Some of them are invalid on purpose.
 fn limits_request(random: &mut Random) -> Bytes {
     let role = *random.pick(&LIMITED_ROLES);
     let (subject, name) = *random.pick(&[(Subject::User, LIMITED_USER), (Subject::Role, role)]);
@@ -150,24 +152,25 @@ impl Driver<'_> {
         let random = &mut Random::new(self.world.choose, client_id, 1 << 30 | number as u32);
         let users = self.world.oracles.model.model.state().users.clone();
         if self.world.scenario.workload.user_limits && users.status.is_enabled {
-            match LIMITS_SETUP.iter().find(|request| client_id == 0 && lacks_effect_of(&users, request)) {
+            match LIMITS_SETUP.iter().find(|request| client_id == 0 && is_still_needed(&users, request)) {
                 Some(request) if random.below(4) > 0 => return Some(request.to_bytes()),
                 _ if random.below(if client_id == 0 { 4 } else { 16 }) == 0 => return Some(limits_request(random)),
                 _ => {}
             }
         }
         if client_id == 0 {
-            return match SETUP.iter().find(|request| lacks_effect_of(&users, request)) {
+            return match SETUP.iter().find(|request| is_still_needed(&users, request)) {
                 Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),
                 _ => (random.below(2) == 0).then(|| random_request(&users, random)),
             };
         }
         let state = self.world.oracles.model.model.state();
-        let connections = self.world.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
+        let connections =
+            self.world.clients[usize::from(client_id)].endpoints.iter().filter_map(|endpoint| endpoint.connection);
         let mut logins =
             connections.clone().filter_map(|connection| self.world.connections[connection.0 as usize].caller.as_ref());
         let is_logged_out =
-            logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(ClusterPermission::User)).is_err());
+            logins.any(|caller| state.authorize(caller.borrowed(), Action::Use(ClusterPermission::User)).is_err());
         match (random.below(8), connections.max()) {
             (0..2, _) if is_logged_out => self.world.disconnect_client(client_id, true),
             (2, Some(connection)) => {
@@ -193,7 +196,8 @@ impl Driver<'_> {
         let write = &self.world.oracles.model.writes[&key];
         // If authentication is turned off, the copy may be executed. That would contradict a history that records the
         // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.
-        let is_harmless = write.result.is_some() || self.world.records.iter().all(|it| it.request != write.request);
+        let is_harmless =
+            write.result.is_some() || self.world.records.iter().all(|record| record.request != write.request);
         let victim = write.callers[0].borrowed().user();
         let payload = write.request.clone();
         victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {

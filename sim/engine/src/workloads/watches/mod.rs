@@ -34,7 +34,7 @@ enum WatchStep {
     Begin { number: u8, from: Revision },
     BeginPlanned { line: usize, from: Revision },
     Consume { watch: WatchId, bytes: usize },
-    End { watch: WatchId },
+    Cancel { watch: WatchId },
 }
 
 pub struct Watches;
@@ -105,8 +105,8 @@ impl Workload for Watches {
             ClientOutput::Events { watch, next, payload } if watch.0 < LOCK_CLIENT_IDS.start => {
                 driver.on_events(client, *watch, *next, payload);
             }
-            ClientOutput::WatchEnded { watch, why } if watch.0 < LOCK_CLIENT_IDS.start => {
-                driver.watch_ended(client, *watch, why)
+            ClientOutput::WatchEnded { watch, why: reason } if watch.0 < LOCK_CLIENT_IDS.start => {
+                driver.on_watch_ended(client, *watch, reason)
             }
             _ => return false,
         }
@@ -126,7 +126,7 @@ impl Workload for Watches {
     }
 }
 
-/// A client begins a watch, consumes its events, or ends it.
+/// A step in which a client creates a watch, consumes its events, or cancels it.
 #[derive(Debug)]
 struct ScheduledWatch {
     process: (u8, IncarnationNumber),
@@ -162,7 +162,7 @@ impl Driver<'_> {
     }
 
     /// Passes an event to the oracle. Returns false if it is a violation.
-    fn report(&mut self, watch_event: WatchEvent<'_>) -> bool {
+    fn notify_oracle(&mut self, watch_event: WatchEvent<'_>) -> bool {
         self.world.check(|state: &mut State, event| state.check.observe(event, watch_event))
     }
 
@@ -171,7 +171,7 @@ impl Driver<'_> {
         let incarnation = self.world.clients[usize::from(client_id)].incarnation;
         for number in 0..self.world.scenario.workload.watches {
             let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
-            let at = self.world.now()
+            let due_at = self.world.now()
                 + self.world.choose.duration(
                     (Nanos::ZERO, Nanos(self.world.scenario.run.0 / 2)),
                     Stream::Watch,
@@ -182,13 +182,13 @@ impl Driver<'_> {
             let from =
                 Revision(self.world.choose.between(0, 40, Stream::Watch, &[rng_key[0], rng_key[1], rng_key[2], 1]));
             self.world.schedule_step(
-                at,
+                due_at,
                 ScheduledWatch { process: (client_id, incarnation), step: WatchStep::Begin { number, from } },
             );
         }
     }
 
-    /// The input for a client that begins, continues or ends a watch.
+    /// The input for a client that creates, continues or cancels a watch.
     fn watch_input(&mut self, client_id: u8, step: WatchStep) -> Option<ClientInput> {
         let client = &mut self.state_mut().clients[usize::from(client_id)];
         match step {
@@ -204,9 +204,9 @@ impl Driver<'_> {
             WatchStep::Consume { watch, bytes } => {
                 client.watches.contains_key(&watch).then_some(ClientInput::Consumed { watch, bytes })
             }
-            WatchStep::End { watch } => {
+            WatchStep::Cancel { watch } => {
                 client.watches.remove(&watch)?;
-                self.report(WatchEvent::Cancelled { client: client_id, watch });
+                self.notify_oracle(WatchEvent::Cancelled { client: client_id, watch });
                 Some(ClientInput::Unwatch { watch })
             }
         }
@@ -217,61 +217,62 @@ impl Driver<'_> {
         let watch = WatchId(client.watches_begun);
         client.watches_begun += 1;
         client.watches.insert(watch, from);
-        self.report(WatchEvent::Began { client: client_id, watch, request: &request, from });
+        self.notify_oracle(WatchEvent::Began { client: client_id, watch, request: &request, from });
         self.world.outcome.counters.count(Counter::Watches);
         ClientInput::Watch { watch, payload: request, from }
     }
 
-    /// Consumes the events that a client receives for a watch, or ends the watch.
+    /// Handles the events that a client receives for a watch. After a delay, the client consumes them or, rarely,
+    /// cancels the watch.
     fn on_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         let is_planned = self.on_planned_events(client_id, watch, payload);
-        if !self.report(WatchEvent::Replied { client: client_id, watch, next, payload }) {
+        if !self.notify_oracle(WatchEvent::Replied { client: client_id, watch, next, payload }) {
             return;
         }
         let incarnation = self.world.clients[usize::from(client_id)].incarnation;
         let client = &mut self.state_mut().clients[usize::from(client_id)];
         client.watches.insert(watch, next);
         let rng_key = [u64::from(client_id), watch.0, next.0];
-        let should_end =
+        let should_cancel =
             !is_planned && !payload.is_empty() && self.world.choose.chance(20_000, Stream::Watch, &rng_key);
-        let step = match should_end {
-            true => WatchStep::End { watch },
+        let step = match should_cancel {
+            true => WatchStep::Cancel { watch },
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at =
+        let due_at =
             self.world.now() + self.world.choose.duration((Nanos::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
-        self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
+        self.world.schedule_step(due_at, ScheduledWatch { process: (client_id, incarnation), step });
     }
 
-    /// Restarts a watch after a valid refusal.
-    fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
+    /// Handles the end of a watch. The client restarts it after a valid rejection.
+    fn on_watch_ended(&mut self, client_id: u8, watch: WatchId, reason: &WatchEnd) {
         let incarnation = self.world.clients[usize::from(client_id)].incarnation;
         let client = &mut self.state_mut().clients[usize::from(client_id)];
         let Some(next) = client.watches.remove(&watch) else { return };
-        if !self.report(WatchEvent::Ended {
+        if !self.notify_oracle(WatchEvent::Ended {
             client: client_id,
             watch,
-            why,
+            reason,
             may_be_denied: self.world.is_tenant(client_id),
         }) {
             return;
         }
-        if self.on_planned_watch_ended(client_id, watch, why) {
+        if self.on_planned_watch_ended(client_id, watch, reason) {
             return;
         }
-        match why {
+        match reason {
             WatchEnd::Rejected(Rejection::Compacted { oldest }) => {
                 self.world.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
-                let at = self.world.now() + CONSUME_DELAY_MAX;
-                self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
+                let due_at = self.world.now() + CONSUME_DELAY_MAX;
+                self.world.schedule_step(due_at, ScheduledWatch { process: (client_id, incarnation), step });
             }
             WatchEnd::Rejected(Rejection::Denied(_)) => {
                 let step = WatchStep::Begin { number: watch.0 as u8, from: next };
                 if self.world.phase == Phase::Safety {
-                    let at = self.world.now() + Nanos(self.world.scenario.run.0 / 20);
-                    self.world.schedule_step(at, ScheduledWatch { process: (client_id, incarnation), step });
+                    let due_at = self.world.now() + Nanos(self.world.scenario.run.0 / 20);
+                    self.world.schedule_step(due_at, ScheduledWatch { process: (client_id, incarnation), step });
                 }
             }
             WatchEnd::Closed | WatchEnd::Rejected(_) => {}

@@ -1,6 +1,6 @@
-//! The oracle `watch`: checks every answer that a native watch gets.
+//! The oracle `watch`: checks every response that a native watch gets.
 //!
-//! The [model](crate::store_model) knows every change of the store. An answer that covers a range of revisions must
+//! The [model](crate::store_model) knows every change of the store. A response that covers a range of revisions must
 //! hold exactly those changes in the range that match the watch. This one comparison checks all guarantees of a watch:
 //! events arrive in order, none is repeated or missing, the events of one revision arrive together, and no progress
 //! report goes beyond an undelivered event.
@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 pub enum WatchEvent<'a> {
     Began { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
     Replied { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
-    Ended { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
+    Ended { client: u8, watch: WatchId, reason: &'a WatchEnd, may_be_denied: bool },
     Cancelled { client: u8, watch: WatchId },
 }
 
@@ -47,7 +47,7 @@ impl WatchCheck {
         Self(vec![BTreeMap::new(); scenario.cluster.clients.into()])
     }
 
-    /// Forgets the watches of a client whose process has ended.
+    /// Forgets the watches of a client whose process has exited.
     pub fn forget(&mut self, client: u8) {
         self.0[usize::from(client)].clear();
     }
@@ -61,8 +61,8 @@ impl WatchCheck {
             WatchEvent::Replied { client, watch, next, payload } => {
                 self.check_events(event, client, watch, next, payload)?
             }
-            WatchEvent::Ended { client, watch, why, may_be_denied } => {
-                self.check_end(event, client, watch, why, may_be_denied)?
+            WatchEvent::Ended { client, watch, reason, may_be_denied } => {
+                self.check_end(event, client, watch, reason, may_be_denied)?
             }
         }
         Ok(())
@@ -102,21 +102,21 @@ impl WatchCheck {
         Ok(())
     }
 
-    /// A refusal is valid only if the watch's next revision was compacted, or if access was denied (the oracle `permissions`
-    /// checks denials).
+    /// Checks the end of a watch. A rejection is valid only if the watch's next revision was compacted, or if access
+    /// was denied (the oracle `permissions` checks denials).
     fn check_end(
         &mut self,
         event: &Event<'_>,
         client_id: u8,
         watch: WatchId,
-        why: &WatchEnd,
+        reason: &WatchEnd,
         may_be_denied: bool,
     ) -> Verdict {
         let Some(SimWatch { next, .. }) = self.0[usize::from(client_id)].remove(&watch) else { return Ok(()) };
         // The state of a restored cluster cannot be watched below its first revision. That limit applies even before
         // the cluster has started.
         let oldest_available = event.model().model.state().oldest.max(Revision(1));
-        match why {
+        match reason {
             WatchEnd::Rejected(Rejection::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => {
                 Ok(())
             }
@@ -198,12 +198,12 @@ mod tests {
         (fixture, watches, watch)
     }
 
-    /// Answers to a watch, each with the revision from which the next answer continues.
+    /// Responses to a watch, each with the revision from which the next response continues.
     type Responses<'a> = &'a [(&'a [Event<'a>], u64)];
 
-    fn violated_oracle(answers: Responses<'_>) -> Option<Oracle> {
+    fn violated_oracle(responses: Responses<'_>) -> Option<Oracle> {
         let (fixture, mut watches, watch) = with_watch();
-        violated(answers.iter().try_for_each(|(events, next)| {
+        violated(responses.iter().try_for_each(|(events, next)| {
             let next = Revision(*next);
             let payload = &encode_list(events).into();
             watches.observe(&fixture.event(Kind::Workload), WatchEvent::Replied { client: 0, watch, next, payload })
@@ -224,8 +224,8 @@ mod tests {
             ("honest progress", &[(&[a], 4)]),
             ("progress never goes back", &[(&[a], 3), (&[], 2)]),
         ];
-        for (guarantee, answers) in broken {
-            assert_eq!(violated_oracle(answers), Some(Oracle::Watch), "{guarantee}");
+        for (guarantee, responses) in broken {
+            assert_eq!(violated_oracle(responses), Some(Oracle::Watch), "{guarantee}");
         }
     }
 
@@ -233,8 +233,8 @@ mod tests {
     fn a_watch_is_rejected_only_for_compacted_events() {
         for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch)), (4, Some(Oracle::Watch))] {
             let (fixture, mut watches, watch) = with_watch();
-            let why = &WatchEnd::Rejected(Rejection::Compacted { oldest: Revision(oldest) });
-            let ended = WatchEvent::Ended { client: 0, watch, why, may_be_denied: false };
+            let reason = &WatchEnd::Rejected(Rejection::Compacted { oldest: Revision(oldest) });
+            let ended = WatchEvent::Ended { client: 0, watch, reason, may_be_denied: false };
             assert_eq!(violated(watches.observe(&fixture.event(Kind::Workload), ended)), expected);
         }
     }

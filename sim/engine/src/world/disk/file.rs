@@ -36,7 +36,8 @@ pub(super) struct File {
     pub(super) size: u64,
     /// Durable bytes, all below `size`.
     pub(super) durable_bytes: Extents,
-    /// `durable_bytes` before one of the writes so far, and the number of those writes.
+    /// An earlier version of `durable_bytes`, and the number of syncs so far. The version is saved whenever that number
+    /// reaches a power of two.
     pub(super) earlier: (Extents, u32),
     pub(super) unsynced: Vec<CachedWrite>,
     /// Unreadable ranges, as start and end offsets.
@@ -118,15 +119,15 @@ impl File {
             return self.store(offset, bytes.slice(..length as usize));
         }
         let end = offset + bytes.len() as u64;
-        let mut at = offset;
+        let mut position = offset;
         let mut nth_sector = 1;
-        while at < end {
-            let next = ((at / SECTOR + 1) * SECTOR).min(end);
+        while position < end {
+            let next = ((position / SECTOR + 1) * SECTOR).min(end);
             if bits >> (nth_sector % 63 + 1) & 1 == 1 {
-                self.store(at, bytes.slice((at - offset) as usize..(next - offset) as usize));
+                self.store(position, bytes.slice((position - offset) as usize..(next - offset) as usize));
             }
-            at = next;
-            nth_sector = nth_sector + 1;
+            position = next;
+            nth_sector += 1;
         }
     }
 

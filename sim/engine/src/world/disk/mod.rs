@@ -21,7 +21,7 @@
 //! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
 //! beginning of the lie. If the process ends without a power loss first, the lie ends and no data is lost.
 //!
-//! A *copy* is a backup taken by reading all files at one moment.
+//! A *copy* is a backup taken by reading all files at one point in time.
 
 mod file;
 
@@ -71,7 +71,7 @@ pub struct UnsyncedWrite {
     pub offset: u64,
 }
 
-/// An operation that was submitted and not yet answered.
+/// An operation that was submitted and has not completed yet.
 #[derive(Clone, Debug)]
 struct PendingOp {
     op: OpId,
@@ -235,7 +235,7 @@ impl SimDisk {
         crash_corruption
     }
 
-    /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` if the
+    /// Reads durable bytes of a file, so that the caller can corrupt them. The result is shorter than `length` if the
     /// file ends first.
     pub fn read_durable(&self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
         match self.files.iter().find(|file| file.id == id) {
@@ -259,8 +259,8 @@ impl SimDisk {
         self.files.iter().find(|file| file.id == id).map_or(0, |file| file.size)
     }
 
-    /// Bit rot: overwrites part of a file's durable image. Unreadable sectors stay unreadable, because rot is no write.
-    /// Returns whether anything changed.
+    /// Bit rot: overwrites part of a file's durable image. Unreadable sectors stay unreadable, because only a real
+    /// write repairs a sector. Returns whether anything changed.
     pub fn corrupt(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> bool {
         if self.read_durable(id, offset, bytes.len()) == bytes {
             return false;

@@ -1,4 +1,4 @@
-//! Tests of the effects that crashes, failures and damage have on a simulated disk.
+//! Tests of the effects that crashes, failures and corruption have on a simulated disk.
 
 use super::*;
 

@@ -1,33 +1,33 @@
-//! The fault budget: tracks the position of journal records on every disk, and decides which records may be damaged.
+//! The fault budget: tracks the position of journal records on every disk, and decides which records may be corrupted.
 //!
-//! Damage is injected only where the protocol promises to survive it. The *stable members* are
-//! those that must make progress in the liveness phase. An *id slot* is a second copy of the header of one log record,
-//! and is stored apart from the record's body. An *identity slot* is something else: one of six copies of the node's
-//! state in the identity file. These are the rules and their reasons:
+//! Corruption is injected only where the protocol promises to survive it. The *stable members* are those that must make
+//! progress in the liveness phase. An *id slot* is a second copy of the header of one log record, and is stored apart
+//! from the record's body. An *identity slot* is something else: one of six copies of the node's state in the identity
+//! file. These are the rules and their reasons:
 //!
-//! 1. *Any damage, except what `docs/reference/faults.md` lists as undetectable.* The id table of the newest file does
-//!    not go back to an earlier version. A record's body may rot once its id slot is durable: recovery
+//! 1. *Any corruption, except what `docs/reference/faults.md` lists as undetectable.* The id table of the newest file
+//!    does not go back to an earlier version. A record's body may be corrupted once its id slot is durable: recovery
 //!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With the option
-//!    `Seal::Eager` (*eager seals*), a node must not acknowledge a batch before the slot is durable. So the body may
-//!    rot from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may rot at any
-//!    time. Both the body and the slot of one record may rot, also to zeros.
+//!    `Seal::Eager` (*eager seals*), a node must not acknowledge a batch before the slot is durable. So the body may be
+//!    corrupted from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may be
+//!    corrupted at any time. Both the body and the slot of one record may be corrupted, also with zeros.
 //!
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk must contain a phase 1 quorum. Every phase 2
 //!    quorum intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the
 //!    liveness phase, and the other copies can be repaired from that copy.
 //!
-//!    A disk is clean if it was never damaged. A damaged disk becomes clean once its node has restarted, and has either
-//!    found the disk complete or later reported that its log and its state are complete again. So damage may move from
-//!    node to node, and one node's repair may rely on another node's repaired copy. Until they are repaired, damaged
-//!    nodes answer *unknown*, so safety does not depend on this rule. The simulator also checks that recovery finds no
-//!    damage on a clean disk.
+//!    A disk is clean if it was never corrupted. A corrupted disk becomes clean once its node has restarted, and has
+//!    either found the disk complete or later reported that its log and its state are complete again. So corruption may
+//!    move from node to node, and one node's repair may rely on another node's repaired copy. Until they are repaired,
+//!    corrupted nodes reply *unknown*, so safety does not depend on this rule. The simulator also checks that recovery
+//!    finds no corruption on a clean disk.
 //!
 //!    If the configuration changes, the clean disks must contain a phase 2 quorum as well. Otherwise the cluster could
 //!    stall: one member enters a new epoch alone and then loses an entry of the previous epoch, and the others cannot
 //!    commit that entry without this member.
 //!
-//! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Each write covers three of the
-//!    six slots. The other three are copies of each other. So even if one of these copies is damaged, two identical
+//! 3. *Only one identity slot is corrupted at a time*, until that slot is written again. Each write covers three of the
+//!    six slots. The other three are copies of each other. So even if one of these copies is corrupted, two identical
 //!    slots survive a crash during the write.
 //!
 //! 4. *A whole disk is lost only by a member that is not stable, and only once the cluster is bootstrapped.* A member
@@ -41,8 +41,8 @@
 //!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum must share with every phase 2 quorum a member whose disk
-//!    never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
-//!    goes undetected, a disk that has lied never counts as clean under rule 2. A disk does not rot while it lies.
+//!    never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss goes
+//!    undetected, a disk that has lied never counts as clean under rule 2. A disk gets no bit rot while it lies.
 //!
 //!    A lie lasts for at most one incarnation. The lie begins after the node has taken part in the bootstrap and has
 //!    made its incarnation number durable, because the next incarnation must not use the same number (H14). If the node
@@ -50,38 +50,39 @@
 //!    node would forget its promise for that view, and could then lead the view twice.
 //!
 //! 6. *An old copy of a disk is restored only if the log cannot fork*, because the ghost follows one log. Runs with
-//!    `lifecycle` have no such rule. A copy from the latest incarnation has at worst the effect of a lie, so
-//!    rule 5 suffices: the next incarnation gets a number that was never used.
+//!    `lifecycle` have no such rule. A copy from the latest incarnation has at worst the effect of a lie, so rule 5
+//!    suffices: the next incarnation gets a number that was never used.
 //!
 //!    An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would count the
 //!    member's votes, and a peer that notices cannot undo those votes. Therefore every other running member must have
-//!    seen a start that the copy lacks. A peer may forget the latest start of a member when it crashes and
-//!    restarts, so the simulator cuts the restored member's power before any other member starts. Under these
-//!    conditions every peer rejects the restored member as outdated. That member never votes again, so its disk counts
-//!    as lost under rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any
-//!    peer before it serves a read.
+//!    seen a start that the copy lacks. A peer may forget the latest start of a member when it crashes and restarts, so
+//!    the simulator cuts the restored member's power before any other member starts. Under these conditions every peer
+//!    rejects the restored member as outdated. That member never votes again, so its disk counts as lost under rule 4.
+//!    The restored member must not form a phase 1 quorum alone, because then it would not contact any peer before it
+//!    serves a read.
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
-//!    quorums of every configuration that an operator asks for. The rules ignore a configuration once one of its
+//!    quorums of every configuration that an operator requests. The rules ignore a configuration once one of its
 //!    members has left, because then a phase 2 quorum of a later configuration holds everything that the old
 //!    configuration decided.
 //!
-//! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
-//! with every record in them. Such damage could hit a record that rule 1 does not allow to rot, so it is never applied
-//! to a file in which the slot of a record is missing.
+//! Bytes overwritten by a misdirected write count as corrupted. Corruption of the kind *unreadable* affects whole
+//! sectors, with every record in them. It could hit a record that rule 1 protects, so it is never applied to a file in
+//! which the slot of a record is missing.
 //!
-//! A whole log file may rot whenever rule 2 allows it, even if records lack slots: the header rots too, so the file
-//! cannot be mistaken for a shorter one. A snapshot may also rot whenever rule 2 allows it: the identity file still
-//! refers to the snapshot, so the node knows what it has lost.
+//! A whole log file may be corrupted whenever rule 2 allows it, even if records lack slots: the header is corrupted
+//! too, so the file cannot be mistaken for a shorter one. A snapshot may also be corrupted whenever rule 2 allows it:
+//! the identity file still refers to the snapshot, so the node knows what it has lost.
 //!
-//! A run *beyond* these limits (`disk beyond=on`) obeys only rules 1 and 5. The excess damage is detectable, so nodes
-//! must still never serve wrong data, but they may refuse to start and the cluster may stall forever. Rule 2 limits rot
-//! again in a run with a lying disk, because rule 5 needs it: an honest disk that has rotted keeps no data either. If
-//! it held the last copy of a chosen batch, the disks look the same as if that batch had never been chosen.
+//! A run *beyond* these limits (`disk beyond=on`) obeys only rules 1 and 5. The excess corruption is detectable, so
+//! nodes must still never serve wrong data, but they may refuse to start and the cluster may stall forever. Rule 2
+//! limits bit rot again in a run with a lying disk, because rule 5 needs it: an honest disk that is corrupted keeps no
+//! data either. If it held the last copy of a chosen batch, the disks look the same as if that batch had never been
+//! chosen.
 //!
 //! A run with the directive `unsafe` obeys only rule 1, and may lose data.
 //!
-//! Rot affects durable bytes only. Data in the page cache is affected only by crashes.
+//! Bit rot affects durable bytes only. Data in the page cache is affected only by crashes.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -111,23 +112,24 @@ pub struct FaultBudget {
     stable_members: NodeSet,
     /// The machines that the scenario declares stable, whether or not they are members. By default, all machines.
     stable_machines: NodeSet,
+    /// Members that do not count as stable until the faults end, so that they can be replaced automatically (rule 4).
     suspended: NodeSet,
-    /// Nodes with a damaged disk that is not repaired.
+    /// Nodes with a corrupted disk that is not repaired.
     corrupted: NodeSet,
-    /// Nodes whose disk was damaged after their latest start. They have not detected the damage yet.
+    /// Nodes whose disk was corrupted after their latest start. They have not detected the corruption yet.
     corruption_undetected: NodeSet,
-    /// Nodes whose disk was damaged and is clean again.
+    /// Nodes whose disk was corrupted and is clean again.
     repaired: NodeSet,
-    /// Nodes whose identity has rotted. That alone does not make a disk `corrupted`.
+    /// Nodes that have had bit rot in their identity file. That alone does not make a disk `corrupted`.
     rotted_identities: NodeSet,
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
     lying_disks: NodeSet,
-    /// Whether the positions of records are tracked. They are needed only if the scenario's plan contains rot.
+    /// Whether the positions of records are tracked. They are needed only if the scenario's plan contains bit rot.
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
     has_eager_seals: bool,
-    /// Whether the run may exceed the limits on damage (`disk beyond=on`).
+    /// Whether the run may exceed the limits on corruption (`disk beyond=on`).
     allows_excess_corruption: bool,
     is_unsafe: bool,
 }
@@ -136,7 +138,7 @@ pub struct FaultBudget {
 #[derive(Clone, Debug, Default)]
 struct DiskState {
     records: Vec<RecordLocation>,
-    /// Offsets of identity slots that have rotted.
+    /// Offsets of identity slots that are corrupted.
     corrupted_identity_slots: Vec<u64>,
     /// The file, offset and length of each range in which a bit was flipped.
     flipped_ranges: Vec<(FileId, u64, u64)>,
@@ -163,7 +165,7 @@ struct RecordLocation {
     body: (u64, u64),
     /// The offset and length of the id slot, once it is durable.
     slot: Option<(u64, u64)>,
-    /// Whether the node promises to detect damage to the body even if there is no slot.
+    /// Whether the node promises to detect corruption of the body even if there is no slot.
     is_detection_promised: bool,
 }
 
@@ -172,7 +174,7 @@ pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeS
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
     let is_unsafe = |phase2: NodeSet| {
-        // The largest set that shares only liars with the phase 2 quorum.
+        // The largest set that shares only members with lying disks with the phase 2 quorum.
         let phase1 = everyone.difference(phase2.difference(lying_disks));
         quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(phase1)
     };
@@ -206,7 +208,7 @@ impl FaultBudget {
         };
     }
 
-    /// Checks rule 7 for a configuration that an operator asks for, and returns whether it is admitted. If so, the
+    /// Checks rule 7 for a configuration that an operator requests, and returns whether it is admitted. If so, the
     /// other rules take it into account from now on.
     pub fn admit(&mut self, configuration: Configuration) -> bool {
         let quorums = configuration.quorums();
@@ -270,7 +272,7 @@ impl FaultBudget {
     }
 
     /// The highest index with a record in this file, unless a durable snapshot covers it. Known only if the scenario
-    /// damages disks.
+    /// corrupts disks.
     pub fn needed_index_in(&self, id: NodeId, file: FileId) -> Option<Index> {
         let DiskState { records, snapshot, .. } = &self.disks[usize::from(id.0)];
         let indexes = records.iter().filter(|location| location.file == file).map(|location| location.index);
@@ -317,8 +319,8 @@ impl FaultBudget {
     }
 
     /// Records that a node has read its disk. If recovery found nothing missing, everything that the node ever
-    /// acknowledged is there or superseded, so its disk is clean again. Returns false if recovery found damage on a
-    /// clean disk.
+    /// acknowledged is present or superseded, so its disk is clean again. Returns false if recovery found corruption on
+    /// a clean disk.
     pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered, has_unsynced_writes: bool) -> bool {
         self.corruption_undetected.remove(id);
         let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
@@ -331,7 +333,7 @@ impl FaultBudget {
         is_complete || self.allows_excess_corruption || self.corrupted.contains(id)
     }
 
-    /// Whether the disk of a node was damaged before its latest start, and is not repaired.
+    /// Whether the disk of a node was corrupted before its latest start, and is not repaired.
     pub fn is_repairing(&self, id: NodeId) -> bool {
         self.corrupted.contains(id) && !self.corruption_undetected.contains(id)
     }
@@ -360,14 +362,14 @@ impl FaultBudget {
         self.corrupted.union(self.repaired).union(self.rotted_identities).contains(id)
     }
 
-    /// Records damage to the disk of a node.
+    /// Records that the disk of a node is corrupted.
     pub(super) fn mark_corrupted(&mut self, id: NodeId) {
         self.corrupted.insert(id);
         self.corruption_undetected.insert(id);
     }
 
     /// Whether rules 2, 5 and 6 allow the unreadable bytes of this disk to become readable again. The budget counts
-    /// that change as new damage.
+    /// that change as new corruption.
     pub(super) fn may_make_readable(&self, id: NodeId) -> bool {
         let disk = &self.disks[usize::from(id.0)];
         disk.before_lie.is_none() && !disk.is_rejected && self.may_corrupt(id)
@@ -390,7 +392,7 @@ impl FaultBudget {
     }
 
     /// Makes a machine unstable for the rest of the run, and returns true, if the others satisfy rule 2.
-    pub fn give_up(&mut self, id: NodeId) -> bool {
+    pub fn try_make_unstable(&mut self, id: NodeId) -> bool {
         let is_allowed = self.has_clean_quorum_without(id) && self.remove_stable_member(id);
         if is_allowed {
             self.stable_machines.remove(id);
@@ -399,11 +401,12 @@ impl FaultBudget {
         is_allowed
     }
 
+    /// Makes all suspended members stable again.
     pub fn end_suspensions(&mut self) {
         self.stable_members = self.stable_members.union(std::mem::take(&mut self.suspended));
     }
 
-    /// Records that an empty disk joins the cluster. The disk counts as damaged until its log and state are complete.
+    /// Records that an empty disk joins the cluster. The disk counts as corrupted until its log and state are complete.
     pub fn record_join(&mut self, id: NodeId) {
         self.stable_members =
             self.stable_members.with(id).intersection(self.stable_machines).difference(self.suspended);
@@ -472,7 +475,7 @@ impl FaultBudget {
     }
 
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
-    /// old copy, or if more identity slots are damaged than rule 3 allows.
+    /// old copy, or if more identity slots are corrupted than rule 3 allows.
     pub fn may_reject_to_start(&self, id: NodeId) -> bool {
         let DiskState { is_wiped, is_rejected, corrupted_identity_slots, .. } = &self.disks[usize::from(id.0)];
         *is_wiped || *is_rejected || corrupted_identity_slots.len() > 1
@@ -483,29 +486,29 @@ impl FaultBudget {
         !self.allows_excess_corruption || !self.lying_disks.is_empty() && !self.is_unsafe
     }
 
-    /// Whether rule 2 allows detectable damage to the disk of `id`.
+    /// Whether rule 2 allows detectable corruption of the disk of `id`.
     fn may_corrupt(&self, id: NodeId) -> bool {
         !self.needs_clean_quorum() || self.has_clean_quorum_without(id)
     }
 
-    /// Whether rule 2 still holds if `id` is damaged as well.
+    /// Whether rule 2 still holds if the disk of `id` is corrupted as well.
     fn has_clean_quorum_without(&self, id: NodeId) -> bool {
         let clean = self.stable_members.difference(self.corrupted.with(id));
         self.has_phase1_quorum(clean) && (!self.may_reconfigure || self.has_phase2_quorum(clean))
     }
 
-    /// Finds the bytes to damage for a plan line, if there are any and the rules allow it.
+    /// Finds the bytes to corrupt for a plan line, if there are any and the rules allow it.
     pub(super) fn choose_bit_rot_target(
         &self,
         choose: Chooser,
         id: NodeId,
         part: BitRotPart,
         index: Option<u64>,
-        damage: Corruption,
+        corruption: Corruption,
     ) -> BitRotTarget {
         let disk = &self.disks[usize::from(id.0)];
-        // A lying disk does not rot (rule 5). A rejected old copy does not rot either, because it must still show
-        // that it was rejected.
+        // A lying disk gets no bit rot (rule 5). Neither does a rejected old copy, because it must still show that it
+        // was rejected.
         if disk.before_lie.is_some() || disk.is_rejected {
             return BitRotTarget::Forbidden;
         }
@@ -525,9 +528,9 @@ impl FaultBudget {
             };
         }
         let is_undetectable = |file: FileId| {
-            damage == Corruption::Older
+            corruption == Corruption::Older
                 && part != BitRotPart::Body
-                && disk.records.last().is_some_and(|it| it.file == file)
+                && disk.records.last().is_some_and(|location| location.file == file)
         };
         if part == BitRotPart::Segment {
             let mut files: Vec<FileId> = disk.records.iter().map(|location| location.file).collect();
@@ -542,7 +545,7 @@ impl FaultBudget {
         }
         let file_allows = |location: &RecordLocation| {
             !is_undetectable(location.file)
-                && (damage != Corruption::Unreadable || !disk.has_undetectable_record(location.file))
+                && (corruption != Corruption::Unreadable || !disk.has_undetectable_record(location.file))
         };
         let is_eligible = |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
@@ -614,8 +617,8 @@ impl FaultBudget {
         is_repeated
     }
 
-    /// Records damage that has been done. `record` is the position of the damaged record, if any, in the disk's
-    /// `records`. `range` is the file, the offset and the length.
+    /// Records bit rot that has been injected. `record` is the position of the corrupted record, if any, in the disk's
+    /// `records`. The last argument is the file, the offset and the length.
     pub(super) fn record_bit_rot(
         &mut self,
         id: NodeId,
@@ -639,12 +642,12 @@ impl FaultBudget {
     }
 }
 
-/// The result of looking for bytes to damage.
+/// The result of looking for bytes to corrupt.
 #[derive(Debug)]
 pub(super) enum BitRotTarget {
     /// There are no bytes of the requested kind.
     Nothing,
-    /// Such bytes exist, but the rules forbid damaging them.
+    /// Such bytes exist, but the rules forbid corrupting them.
     Forbidden,
     /// A range of bytes: the position of its record in the disk's `records`, the file, and offset and length.
     Bytes(Option<usize>, FileId, (u64, u64)),
@@ -656,12 +659,12 @@ pub(super) enum BitRotTarget {
 
 /// Size of a snapshot's header in bytes.
 pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
-/// The number of bytes that one rot fault damages in a snapshot. These bytes always lie after the header.
+/// The number of bytes that one bit rot fault corrupts in a snapshot. These bytes always lie after the header.
 pub(super) const SNAPSHOT_BIT_ROT_BYTES: u64 = 64;
 
 /// Adds the location of a journal record, or of its id slot, to `records`.
 fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
-    // A start writes records and slots again.
+    // At startup, a node rewrites existing records and slots. Their locations are already known.
     if records.iter().any(|known| known.file == file && (known.body == extent || known.slot == Some(extent))) {
         return;
     }
@@ -689,14 +692,14 @@ impl DiskState {
         Box::new(DiskState { before_lie: None, copy: None, ..self.clone() })
     }
 
-    /// Whether damage to the body of any record of the file could go unnoticed.
+    /// Whether corruption of the body of any record of the file could go unnoticed.
     fn has_undetectable_record(&self, file: FileId) -> bool {
         self.records.iter().any(|location| location.file == file && !location.is_detectable())
     }
 }
 
 impl RecordLocation {
-    /// Whether rule 1 allows damage to this part of the record.
+    /// Whether rule 1 allows corrupting this part of the record.
     fn allows(&self, part: BitRotPart) -> bool {
         match part {
             BitRotPart::Body => self.is_detectable(),
@@ -705,7 +708,7 @@ impl RecordLocation {
         }
     }
 
-    /// Whether recovery must notice damage to the body.
+    /// Whether recovery must notice corruption of the body.
     fn is_detectable(&self) -> bool {
         self.slot.is_some() || self.is_detection_promised
     }

@@ -1,5 +1,5 @@
-//! Tests of the fault budget, which decides what disk damage the simulator may inject. The parent module defines the
-//! terms *stable member*, *clean disk*, *id slot*, *identity slot* and *eager seals*.
+//! Tests of the fault budget, which decides what disk corruption the simulator may inject. The parent module defines
+//! the terms *stable member*, *clean disk*, *id slot*, *identity slot* and *eager seals*.
 
 use super::*;
 use crate::scenario::Liveness;
@@ -49,25 +49,25 @@ fn run_journal(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
         now.0 += 1_000_000_000;
         journal.flush(now, &mut out);
         journal.wake(now, &mut out);
-        let done: Vec<(OpId, DiskAction)> = out
+        let operations: Vec<(OpId, DiskAction)> = out
             .drain(..)
             .filter_map(|output| match output {
                 Output::Disk { op, action } => Some((op, action)),
                 _ => None,
             })
             .collect();
-        for (op, action) in done {
+        for (op, action) in operations {
             budget.record_durable(id, &action);
             journal.complete(now, op, DiskResult::Done, &mut out).unwrap();
         }
     }
 }
 
-/// Tries to damage the disk of `node`. Returns "done" if the damage is recorded, "forbidden" if the budget does not
-/// allow it, and "nothing" if the disk has no suitable target.
-fn try_rot(budget: &mut FaultBudget, node: u8, part: BitRotPart, damage: Corruption) -> &'static str {
+/// Tries to corrupt the disk of `node`. Returns "done" if the corruption is recorded, "forbidden" if the budget does
+/// not allow it, and "nothing" if the disk has no suitable target.
+fn try_to_corrupt(budget: &mut FaultBudget, node: u8, part: BitRotPart, corruption: Corruption) -> &'static str {
     let index = (part != BitRotPart::Identity).then_some(1);
-    match budget.choose_bit_rot_target(Chooser::new(1), NodeId(node), part, index, damage) {
+    match budget.choose_bit_rot_target(Chooser::new(1), NodeId(node), part, index, corruption) {
         BitRotTarget::Nothing => "nothing",
         BitRotTarget::Forbidden => "forbidden",
         BitRotTarget::Snapshot(_) | BitRotTarget::Segment(_) => {
@@ -89,7 +89,7 @@ fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
             budget.configurations.push(configuration(QuorumSpec::Majority));
             budget.may_reconfigure = true;
         }
-        assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), expected);
+        assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), expected);
     }
 }
 
@@ -100,7 +100,7 @@ fn stable_members_keep_a_clean_phase1_quorum() {
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
     {
         let mut budget = budget(quorum.clone(), core);
-        let done = (0..3).filter(|node| try_rot(&mut budget, *node, Body, Bit) == "done").count();
+        let done = (0..3).filter(|node| try_to_corrupt(&mut budget, *node, Body, Bit) == "done").count();
         assert_eq!(done, allowed_rots, "{quorum} with core {core:?}");
     }
 }
@@ -108,8 +108,8 @@ fn stable_members_keep_a_clean_phase1_quorum() {
 #[test]
 fn corruption_outside_the_stable_members_is_allowed() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     budget.record_wipe(N0);
     assert!(budget.may_reject_to_start(N0) && !budget.may_reject_to_start(NodeId(1)));
     assert_eq!(
-        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
         "forbidden",
         "stable members must stay clean"
     );
@@ -131,21 +131,21 @@ fn no_sector_becomes_unreadable_in_a_file_with_a_missing_slot() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "nothing");
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "nothing");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
     budget.disks[0].records.pop();
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Unreadable), "done");
 }
 
 #[test]
-fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
+fn one_identity_slot_is_corrupted_at_a_time_until_it_is_written_again() {
     let mut budget = budget(QuorumSpec::OneIn, &[]);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "done");
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "forbidden");
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Identity, Corruption::Zero), "done", "the limit is per disk");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Identity, Corruption::Zero), "forbidden");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Identity, Corruption::Zero), "done", "the limit is per disk");
     let writes = vec![(0, vec![0; (IDENTITY_SLOT_BYTES * IDENTITY_SLOTS) as usize].into())];
     budget.record_durable(N0, &DiskAction::Write { file: FileId::Identity, writes });
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Identity, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Identity, Corruption::Bit), "done");
 }
 
 /// The recovery result of n0 on a newly formatted disk. If `loss` is set, the result says that records were lost and
@@ -162,32 +162,32 @@ fn recovered_state(loss: bool) -> Recovered {
 #[test]
 fn complete_recovery_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "done");
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
     assert!(budget.record_recovery(N0, &recovered_state(true), false));
     assert_eq!(
-        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
         "forbidden",
         "n0 knows that it lost something"
     );
     assert!(budget.record_recovery(N0, &recovered_state(false), false));
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
 }
 
 #[test]
 fn reported_repair_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
     budget.record_repair(N0);
     assert_eq!(
-        try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
         "forbidden",
         "n0 has not noticed the damage yet"
     );
     assert!(budget.record_recovery(N0, &recovered_state(true), false) && budget.is_repairing(N0));
     budget.record_repair(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
     assert!(
         !budget.record_recovery(N0, &recovered_state(true), false),
@@ -196,25 +196,29 @@ fn reported_repair_marks_the_disk_clean() {
 }
 
 #[test]
-fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
+fn with_eager_seals_a_record_may_be_corrupted_once_it_is_acknowledged() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     budget.disks[0].records[0].slot = None;
     let RecordLocation { view, index, .. } = budget.disks[0].records[0];
     budget.record_acknowledgement(N0, view, index);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing", "eager seals are off");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing", "eager seals are off");
     budget.has_eager_seals = true;
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "nothing");
     budget.record_acknowledgement(N0, view, index);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Slot, Corruption::Bit), "nothing", "the record has no id slot yet");
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
+    assert_eq!(
+        try_to_corrupt(&mut budget, 0, BitRotPart::Slot, Corruption::Bit),
+        "nothing",
+        "the record has no id slot yet"
+    );
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "done");
 }
 
 #[test]
 fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
     let is_safe = |nodes: u8, quorum, lying_disks: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
-        let draft = ConfigurationSpec { members, quorum, ..ConfigurationSpec::default() };
-        has_honest_intersection(&Configuration::new(draft).unwrap(), lying_disks.iter().copied().map(NodeId).collect())
+        let spec = ConfigurationSpec { members, quorum, ..ConfigurationSpec::default() };
+        has_honest_intersection(&Configuration::new(spec).unwrap(), lying_disks.iter().copied().map(NodeId).collect())
     };
     for (nodes, quorum, lying_disks, expected) in [
         (3, QuorumSpec::Majority, &[0][..], false),
@@ -230,28 +234,32 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
 }
 
 #[test]
-fn lying_disk_neither_rots_nor_counts_as_clean() {
+fn lying_disk_gets_no_bit_rot_and_does_not_count_as_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[0, 1, 2]);
     budget.record_lie_start(N0);
-    assert_eq!(try_rot(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_eq!(try_to_corrupt(&mut budget, 0, BitRotPart::Body, Corruption::Bit), "forbidden");
     budget.record_lie_end(N0, true);
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden", "n2 alone is not a quorum");
+    assert_eq!(
+        try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit),
+        "forbidden",
+        "n2 alone is not a quorum"
+    );
 }
 
-/// Seeds 170397943045 and 170397951395 of the profile `beyond` once destroyed every copy of a chosen batch: one by a
-/// lie, the other by rot.
+/// Seeds 170397943045 and 170397951395 of the profile `beyond` once destroyed every copy of a chosen batch: one copy by
+/// a lying disk, the other by bit rot.
 #[test]
 fn excess_corruption_and_a_lying_disk_exclude_each_other() {
     let quorum = QuorumSpec::Weighted { weights: vec![1; 3], phase2: 3, phase1: 2 };
     let unlimited = || FaultBudget { allows_excess_corruption: true, ..budget(quorum.clone(), &[]) };
     let mut budget = unlimited();
     assert!(budget.may_lose_data_undetected(N0));
-    assert_ne!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
-    assert_ne!(try_rot(&mut budget, 2, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_ne!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_ne!(try_to_corrupt(&mut budget, 2, BitRotPart::Body, Corruption::Bit), "forbidden");
     assert!(!budget.may_lose_data_undetected(N0));
 
     let mut budget = unlimited();
     budget.record_lie_start(N0);
     budget.record_lie_end(N0, true);
-    assert_eq!(try_rot(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
+    assert_eq!(try_to_corrupt(&mut budget, 1, BitRotPart::Body, Corruption::Bit), "forbidden");
 }

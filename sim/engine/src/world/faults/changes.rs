@@ -71,13 +71,13 @@ impl World {
         }
     }
 
-    /// Whether the fault budget (the limit on damage that the cluster must survive) admits a change. An invalid change
-    /// is always admitted: every member will refuse it, so it can do no harm.
+    /// Whether the fault budget (the limit on faults that the cluster must survive) admits a change. An invalid change
+    /// is always admitted: every member will reject it, so it can do no harm.
     pub fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
         Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
     }
 
-    /// Asks for a change, if the fault budget admits it.
+    /// Requests a change, if the fault budget admits it.
     fn request_change(&mut self, node: NodeId, change: iosdb_core::Change, force: bool) {
         if !self.admit_change(&change) {
             return;

@@ -85,7 +85,8 @@ impl World {
     /// must leave it closed.
     pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
         let client = &self.clients[usize::from(client_id)];
-        // Closing the native client does not end the calls of other protocols. They end with the process.
+        // Closing the native client does not complete the calls of other protocols. They are abandoned when the process
+        // exits.
         let is_native =
             |position: &usize| !self.workloads.iter().any(|workload| workload.awaits_operation(self, *position));
         let has_native_requests = || client.pending.iter().any(is_native);

@@ -27,7 +27,7 @@ impl Fault for Skew {
         world.describe(node, || FaultText {
             label: "clock",
             trace: format!("clock off by {ppm} ppm"),
-            story: format!("{node}'s clock has a rate error of {ppm} ppm from now on."),
+            explanation: format!("{node}'s clock has a rate error of {ppm} ppm from now on."),
         });
         true
     }
@@ -35,12 +35,12 @@ impl Fault for Skew {
 
 impl Fault for Jump {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.jump_clock(occurrence.node(), self.by);
+        world.jump_clock(occurrence.node(), self.shift);
         true
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.jump_clock(occurrence.node(), Shift { backward: !self.by.backward, ..self.by });
+        world.jump_clock(occurrence.node(), Shift { backward: !self.shift.backward, ..self.shift });
         true
     }
 }
@@ -49,50 +49,51 @@ impl Fault for SetDate {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         if world.scenario.cluster.wall_clocks {
             world.outcome.counters.count(Counter::DatesSet);
-            world.shift_dates(self.nodes, self.by);
+            world.shift_dates(self.nodes, self.shift);
         }
         world.scenario.cluster.wall_clocks
     }
 
     fn end(&self, world: &mut World, _: Occurrence, _: bool) -> bool {
-        world.shift_dates(self.nodes, Shift { backward: !self.by.backward, ..self.by });
+        world.shift_dates(self.nodes, Shift { backward: !self.shift.backward, ..self.shift });
         true
     }
 }
 
 impl World {
-    fn shift_dates(&mut self, nodes: NodeSet, Shift { backward, by }: Shift) {
+    /// Moves the time of day of these machines forward or back.
+    fn shift_dates(&mut self, nodes: NodeSet, Shift { backward, distance }: Shift) {
         let (sign, direction) = if backward { (-1, "back") } else { (1, "ahead") };
         for id in nodes.iter() {
-            self.processes[usize::from(id.0)].impairment.date_error_ns += sign * by.0.cast_signed();
+            self.processes[usize::from(id.0)].impairment.date_error_ns += sign * distance.0.cast_signed();
             self.describe(id, || FaultText {
                 label: "date",
-                trace: format!("time of day is set {direction} by {by}"),
-                story: format!("The time of day on {id}'s machine is set {direction} by {by}."),
+                trace: format!("time of day is set {direction} by {distance}"),
+                explanation: format!("The time of day on {id}'s machine is set {direction} by {distance}."),
             });
         }
     }
 
-    fn jump_clock(&mut self, id: NodeId, Shift { backward, by }: Shift) {
+    fn jump_clock(&mut self, id: NodeId, Shift { backward, distance }: Shift) {
         let now = self.now();
-        self.processes[usize::from(id.0)].clock.jump(now, backward, by);
+        self.processes[usize::from(id.0)].clock.jump(now, backward, distance);
         self.reset_timer(id);
         if backward {
             self.outcome.counters.count(Counter::ClockJumpsBackward);
             return self.describe(id, || FaultText {
                 label: "clock",
-                trace: format!("clock jumps back by {by}, and is frozen until it has caught up"),
-                story: format!(
-                    "{id}'s machine sets its clock back by {by}: time stands still for {id} until the clock catches up."
+                trace: format!("clock jumps back by {distance}, and is frozen until it has caught up"),
+                explanation: format!(
+                    "{id}'s machine sets its clock back by {distance}: time stands still for {id} until the clock catches up."
                 ),
             });
         }
-        self.ghost().on_clock_jump(by);
+        self.ghost().on_clock_jump(distance);
         self.outcome.counters.count(Counter::ClockJumpsForward);
         self.describe(id, || FaultText {
             label: "clock",
-            trace: format!("clock jumps ahead by {by}"),
-            story: format!("{id}'s clock jumps ahead by {by}."),
+            trace: format!("clock jumps ahead by {distance}"),
+            explanation: format!("{id}'s clock jumps ahead by {distance}."),
         });
     }
 

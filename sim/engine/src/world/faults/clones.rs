@@ -1,7 +1,8 @@
-//! A clone of a member runs beside its original, and greets the members that have a link to the original.
+//! The fault in which a clone of a member runs beside the original. The clone sends its `Hello` to the members that
+//! have a link to the original.
 //!
-//! A member that does not hear the original may admit the clone. The clone's machine then dies, because the ghost
-//! follows only one log. The profile `lifecycle` goes on from there.
+//! A member that gets no messages from the original may admit the clone. The simulator then kills the clone, because
+//! the ghost can follow only one log. What happens after an admission is tested by the profile `lifecycle`.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -19,6 +20,7 @@ use iosdb_core::{
 };
 use std::collections::VecDeque;
 
+/// A second process of a member, which runs on a copy of the member's disk.
 #[derive(Debug)]
 pub struct LiveClone {
     node: Node<AnyService>,
@@ -28,7 +30,8 @@ pub struct LiveClone {
 }
 
 impl LiveClone {
-    /// Runs the clone until it has to wait. Its disk takes no time. Returns whether it has given up.
+    /// Runs the clone until it has to wait for a message. Its disk operations complete at once. Returns true if the
+    /// clone has fenced itself or is in quarantine.
     fn step(&mut self, now: Time, input: Input) -> bool {
         let mut inputs = VecDeque::from([input, Input::Wake]);
         let mut outputs = Vec::new();
@@ -63,7 +66,7 @@ impl Fault for CloneMember {
         let id = occurrence.node();
         let has_begun = world.processes[usize::from(id.0)].live_clone.is_none() && world.start_clone(id);
         if has_begun {
-            world.greet_as_clone(id);
+            world.send_clone_hello(id);
         }
         has_begun
     }
@@ -73,13 +76,13 @@ impl World {
     fn start_clone(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let process = &self.processes[usize::from(id.0)];
-        let peer = self.processes.iter().map(|other| other.id).find(|other| self.would_challenge(*other, id));
+        let peer = self.processes.iter().map(|other| other.id).find(|other| self.is_linked_to_original(*other, id));
         let Some(peer) = peer.filter(|_| self.is_bootstrapped_at(NodeSet::only(id))) else { return false };
         let mut disk = process.disk.clone();
         disk.crash_process(|_, steps| steps);
         let config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
         let seed = self.choose.u64(Stream::NodeSeed, &[id.0.into(), process.incarnation.into(), now.0]);
-        // The disk may have damage that its running member has not noticed.
+        // Opening can fail, because the disk may have corruption that the running member has not noticed.
         let Ok(node) = Node::open(config, self.empty_service(), seed, now, &mut disk) else { return false };
         let mut clone = LiveClone { node, disk, started_at: now, hello: None };
         if clone.step(now, Input::Wake) || clone.step(now, Input::Link { peer, up: true }) || clone.hello.is_none() {
@@ -91,7 +94,7 @@ impl World {
     }
 
     /// Whether `peer` has a link to the current process of `id`, and can be reached from that machine.
-    fn would_challenge(&self, peer: NodeId, id: NodeId) -> bool {
+    fn is_linked_to_original(&self, peer: NodeId, id: NodeId) -> bool {
         let other = &self.processes[usize::from(peer.0)];
         let original = &self.processes[usize::from(id.0)];
         other.links[usize::from(id.0)] == Some(original.incarnation)
@@ -102,25 +105,29 @@ impl World {
     /// Whether the disk on which `peer` runs counts in the quorums of the clone's configuration.
     fn is_voter_for(&self, clone: &LiveClone, peer: NodeId) -> bool {
         let Some(listed_disk) = clone.node.membership().voters.get(&peer).map(|disk| disk.nonce) else { return false };
-        // The disk decides, and not the peer's own membership: a promoted learner may not have applied its promotion yet.
+        // Check the peer's disk rather than the peer's own view of the membership, because a promoted learner may not
+        // have applied its promotion yet.
         let identity = identity_in(&mut &self.processes[usize::from(peer.0)].disk);
         identity.ok().is_none_or(|identity| identity.nonce == listed_disk)
             && clone.node.configuration().quorums().voters().contains(peer)
     }
 
-    /// A clone repeats its `Hello` until it gets an answer.
-    pub(in crate::world) fn greet_as_clone(&mut self, id: NodeId) {
+    /// Sends the clone's `Hello` to every peer that has a link to the original. This is repeated at each heartbeat
+    /// interval for as long as the clone runs.
+    pub(in crate::world) fn send_clone_hello(&mut self, id: NodeId) {
         let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
-        let Some((Some(hello), started_at)) = clone.map(|it| (it.hello.clone(), it.started_at)) else { return };
+        let Some((Some(hello), started_at)) = clone.map(|clone| (clone.hello.clone(), clone.started_at)) else {
+            return;
+        };
         if self.phase != Phase::Safety {
             return self.processes[usize::from(id.0)].live_clone = None;
         }
         for peer in self.scenario.cluster.members() {
-            if self.would_challenge(peer, id) {
-                // The clone need not stop for anyone else.
+            if self.is_linked_to_original(peer, id) {
+                // Only a voter's rejection obliges the clone to stop, so the oracle is told only about voters.
                 let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
                 if clone.is_some_and(|clone| self.is_voter_for(clone, peer)) {
-                    self.emit(Kind::CloneGreets { id, peer, started_at, is_admitted: false });
+                    self.emit(Kind::CloneHandshake { id, peer, started_at, is_admitted: false });
                 }
                 self.step_node(peer, Input::Newcomer(hello.clone()), None);
             }
@@ -128,7 +135,7 @@ impl World {
         self.schedule_after(Some(self.scenario.cluster.options.heartbeat), Scheduled::CloneHello { node: id });
     }
 
-    /// Handles the verdict of `peer` on a clone of `id`.
+    /// Handles the decision of `peer` about a clone of `id`. `rejection` is `None` if the peer admits the clone.
     pub(in crate::world) fn respond_to_clone(
         &mut self,
         peer: NodeId,
@@ -137,14 +144,15 @@ impl World {
     ) {
         let now = self.now();
         let slot = &mut self.processes[usize::from(id.0)].live_clone;
-        let Some(mut clone) = slot.take_if(|clone| clone.hello.as_ref().is_some_and(|it| it.start() == start)) else {
+        let Some(mut clone) = slot.take_if(|clone| clone.hello.as_ref().is_some_and(|hello| hello.start() == start))
+        else {
             return;
         };
         let Some(rejection) = rejection else {
-            self.emit(Kind::CloneGreets { id, peer, started_at: clone.started_at, is_admitted: true });
+            self.emit(Kind::CloneHandshake { id, peer, started_at: clone.started_at, is_admitted: true });
             return self.describe_clone(id, format!("dies just as {peer} admits it"));
         };
-        // Each verdict arrives on a new connection, and begins with a `Hello`.
+        // Each rejection arrives on a new connection, and begins with a `Hello`.
         let is_new_connection = matches!(*rejection, PeerMessage::Hello(_));
         if is_new_connection && clone.step(now, Input::Link { peer, up: true })
             || clone.step(now, Input::Peer { from: peer, message: *rejection })
@@ -161,7 +169,7 @@ impl World {
         self.describe(id, || FaultText {
             label: "clone",
             trace: format!("clone {text}"),
-            story: format!("A clone of {id} {text}."),
+            explanation: format!("A clone of {id} {text}."),
         });
     }
 }

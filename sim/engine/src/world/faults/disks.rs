@@ -19,28 +19,28 @@ use std::mem;
 
 impl Fault for SlowDown {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.outcome.counters.count(match self.what {
+        world.outcome.counters.count(match self.component {
             Component::Disk => Counter::DiskSlow,
             Component::Links => Counter::LinksSlow,
         });
-        world.set_slowness(occurrence.node(), self.what, self.by);
+        world.set_slowness(occurrence.node(), self.component, self.delay);
         true
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.set_slowness(occurrence.node(), self.what, Nanos::ZERO);
+        world.set_slowness(occurrence.node(), self.component, Nanos::ZERO);
         true
     }
 }
 
 impl World {
-    fn set_slowness(&mut self, node: NodeId, what: Component, by: Nanos) {
+    fn set_slowness(&mut self, node: NodeId, component: Component, delay: Nanos) {
         if self.is_traced() {
-            self.trace(TraceEvent::Slowed { node, what, by });
+            self.trace(TraceEvent::Slowed { node, component, delay });
         }
-        match what {
-            Component::Disk => self.processes[usize::from(node.0)].impairment.slow_disk = by,
-            Component::Links => self.network.slow_down(node, by),
+        match component {
+            Component::Disk => self.processes[usize::from(node.0)].impairment.slow_disk = delay,
+            Component::Links => self.network.slow_down(node, delay),
         }
     }
 }
@@ -65,7 +65,7 @@ impl Fault for FillDisk {
         world.describe(node, || FaultText {
             label: "disk full",
             trace: "disk full".into(),
-            story: format!("{node}'s disk is full: there is no space for another file."),
+            explanation: format!("{node}'s disk is full: there is no space for another file."),
         });
         true
     }
@@ -77,7 +77,7 @@ impl Fault for FillDisk {
         world.describe(node, || FaultText {
             label: "disk has room",
             trace: "disk has room".into(),
-            story: format!("{node}'s disk has free space again."),
+            explanation: format!("{node}'s disk has free space again."),
         });
         true
     }
@@ -105,7 +105,7 @@ impl Fault for WipeDisk {
     /// Wipes the disk, but only if the cluster must be able to survive that (rule 4 in `fault_budget/`).
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
-        if !world.give_up_disk(self.node, node) {
+        if !world.try_allow_disk_loss(self.node, node) {
             world.outcome.counters.count(Counter::RotRefused);
             return false;
         }
@@ -118,7 +118,7 @@ impl Fault for WipeDisk {
         world.describe(node, || FaultText {
             label: "disk gone",
             trace: "disk loses everything".into(),
-            story: format!("{node}'s disk loses everything."),
+            explanation: format!("{node}'s disk loses everything."),
         });
         true
     }
@@ -126,7 +126,7 @@ impl Fault for WipeDisk {
 
 impl Fault for Rot {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.damage)
+        world.inject_bit_rot(occurrence.node(), self.part, self.index.map(|index| index.0), self.damage)
     }
 }
 

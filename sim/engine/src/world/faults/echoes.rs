@@ -1,8 +1,12 @@
-//! Very late copies of messages between members.
+//! The `echo` fault, which delivers very late copies of messages between members.
 //!
-//! A copy with a random delay nearly always finds its receiver idle. These copies arrive when a new message of their
-//! kind is on its way. A *period* of the receiver ends with a restart or a promise. Both kept and echoed are the first,
-//! second, fourth and so on of a period's messages, so copies meet rounds and requests that have the same numbers.
+//! A copy with a random delay would nearly always find its receiver idle. So these copies are delivered just before a
+//! new message of the same kind, when the receiver is likely to expect one.
+//!
+//! The receiver's messages are counted per *period*, and a new period begins whenever the receiver restarts or makes a
+//! promise. The first, second, fourth, eighth (and so on) message of each period is saved, and is preceded by copies of
+//! the messages that had the same position in earlier periods. That way a copy tends to carry the round or request
+//! number that the receiver is waiting for.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -20,11 +24,12 @@ use crate::{
 use iosdb_core::{NodeId, Time, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
-/// The kept messages, by kind and receiver. Only kinds that are echoed have entries.
-pub type Echoes = BTreeMap<(MessageKind, NodeId), Kept>;
+/// The saved messages, by kind and receiver. Only kinds that are echoed have entries.
+pub type Echoes = BTreeMap<(MessageKind, NodeId), SavedMessages>;
 
+/// The saved messages of one kind to one receiver.
 #[derive(Default)]
-pub struct Kept {
+pub struct SavedMessages {
     period: (IncarnationNumber, View),
     /// The number of messages in this period.
     count: u32,
@@ -41,7 +46,7 @@ struct Original {
     message: PeerMessage,
 }
 
-/// How many copies precede one new message.
+/// The maximum number of copies that precede one new message.
 const COPIES_MAX: usize = 4;
 
 impl Fault for Echo {
@@ -63,23 +68,23 @@ impl World {
     ) {
         let now = self.now();
         let period = (self.processes[usize::from(to.0)].incarnation, self.ghost().promised(to));
-        let kept = self.transit.echoes.entry((kind, to)).or_default();
-        let nth = if kept.period == period { kept.count + 1 } else { 1 };
-        kept.period = period;
-        kept.count = nth;
+        let saved = self.transit.echoes.entry((kind, to)).or_default();
+        let nth = if saved.period == period { saved.count + 1 } else { 1 };
+        saved.period = period;
+        saved.count = nth;
         if !nth.is_power_of_two() || self.phase != Phase::Safety {
             return;
         }
         let copies: Vec<_> =
-            kept.messages.iter().rev().filter(|old| old.nth == nth).take(COPIES_MAX).cloned().collect();
-        kept.messages.push(Original { nth, sent_at: now, from, message_id, message: message.clone() });
+            saved.messages.iter().rev().filter(|old| old.nth == nth).take(COPIES_MAX).cloned().collect();
+        saved.messages.push(Original { nth, sent_at: now, from, message_id, message: message.clone() });
         for Original { sent_at, from, message_id, message, .. } in copies {
             self.outcome.counters.count(Counter::MessagesEchoed);
             self.emit(Kind::Disturbed(to));
             self.describe(to, || FaultText {
                 label: "echo",
                 trace: format!("gets a copy of {message}, which {from} sent at {sent_at}"),
-                story: format!("{to} gets a copy of the {kind} that {from} sent at {}.", clock(sent_at.0)),
+                explanation: format!("{to} gets a copy of the {kind} that {from} sent at {}.", clock(sent_at.0)),
             });
             self.network.requeued(from.0, to.0);
             self.queue.put(now, Class::Ready, Scheduled::Deliver { from, to, message_id, message });

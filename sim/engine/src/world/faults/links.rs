@@ -53,24 +53,30 @@ impl World {
         existed
     }
 
-    /// Replaces roles by members. Returns `None` if no member is left for some role.
+    /// Replaces roles, such as `leader`, by the members that have them now. Returns `None` if no member is left for
+    /// some role.
     fn resolve_groups(&self, groups: &[Vec<Party>]) -> Option<Vec<Vec<Endpoint>>> {
-        let mut parties: Vec<(Party, usize)> =
-            groups.iter().enumerate().flat_map(|(at, group)| group.iter().map(move |party| (*party, at))).collect();
+        let mut parties: Vec<(Party, usize)> = groups
+            .iter()
+            .enumerate()
+            .flat_map(|(position, group)| group.iter().map(move |party| (*party, position)))
+            .collect();
         parties.sort_by_key(|(party, _)| Some(*party).filter(|party| !matches!(party, Party::Named(_))));
         let mut resolved = vec![Vec::new(); groups.len()];
         for (party, group) in parties {
-            let is_free = |end: &Endpoint| !resolved.iter().flatten().any(|taken| taken == end);
-            let ends: Vec<Endpoint> = match party {
-                Party::Named(end) => vec![end],
+            let is_free = |endpoint: &Endpoint| !resolved.iter().flatten().any(|taken| taken == endpoint);
+            let endpoints: Vec<Endpoint> = match party {
+                Party::Named(endpoint) => vec![endpoint],
                 Party::Leader => vec![self.resolve(Target::Leader, None).map(Endpoint::Node).filter(is_free)?],
                 Party::Follower => vec![self.followers().map(Endpoint::Node).find(is_free)?],
-                Party::Rest => self.processes.iter().map(|it| Endpoint::Node(it.id)).filter(is_free).collect(),
+                Party::Rest => {
+                    self.processes.iter().map(|process| Endpoint::Node(process.id)).filter(is_free).collect()
+                }
             };
-            if ends.is_empty() {
+            if endpoints.is_empty() {
                 return None;
             }
-            resolved[group].extend(ends);
+            resolved[group].extend(endpoints);
         }
         Some(resolved)
     }
@@ -87,7 +93,7 @@ impl World {
 impl Fault for Partition {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let Sides { groups, oneway } = &self.sides;
-        // A repetition reactivates the links of the first occurrence, whoever leads by then.
+        // A repetition reactivates the links of the first occurrence, even if the leader has changed since.
         let groups = if occurrence.nth == 0 { world.resolve_groups(groups) } else { Some(Vec::new()) };
         let Some(groups) = groups else { return false };
         let mut links = Vec::new();

@@ -32,7 +32,8 @@ impl Fault for Load {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
             world.schedule_after(Some(Nanos(over.0 / u64::from(writes))), next);
         }
-        // All clients except client 0 take turns. Client 0 writes only if it is the only client.
+        // The writes are distributed round-robin over all clients except client 0. Client 0 writes only if it is the
+        // only client.
         let other_clients = u32::from(world.scenario.cluster.clients) - 1;
         let client = nth.checked_rem(other_clients).map_or(0, |other| other as u8 + 1);
         let mut value = format!("{line}:{nth}").into_bytes();
@@ -46,21 +47,21 @@ impl Fault for Load {
 impl Fault for Throttle {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.outcome.counters.count(Counter::MembersThrottled);
-        world.set_rate_limit(occurrence.node(), self.what, self.to.0);
+        world.set_rate_limit(occurrence.node(), self.component, self.to.0);
         true
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.set_rate_limit(occurrence.node(), self.what, 0);
+        world.set_rate_limit(occurrence.node(), self.component, 0);
         true
     }
 }
 
 impl World {
     /// Limits a node's disk or links to `rate` bytes per second. A rate of 0 ends the throttle.
-    fn set_rate_limit(&mut self, node: NodeId, what: Component, rate: u64) {
+    fn set_rate_limit(&mut self, node: NodeId, component: Component, rate: u64) {
         let impairment = &mut self.processes[usize::from(node.0)].impairment;
-        let (limit, part) = match what {
+        let (limit, part) = match component {
             Component::Disk => (&mut impairment.throughput, "disk"),
             Component::Links => (&mut impairment.bandwidth, "network"),
         };
@@ -71,7 +72,7 @@ impl World {
                 0 => ("wide again", format!("{part} has its usual capacity again")),
                 _ => ("narrow", format!("{part} moves only {rate} bytes per second")),
             };
-            FaultText { label, story: format!("{node}'s {text}."), trace: text }
+            FaultText { label, explanation: format!("{node}'s {text}."), trace: text }
         });
     }
 }

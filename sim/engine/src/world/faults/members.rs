@@ -22,7 +22,7 @@ impl Fault for Replace {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         if occurrence.nth == 0 || !world.has_joined(node) {
-            return world.give_up_disk(self.node, node) && world.join(node);
+            return world.try_allow_disk_loss(self.node, node) && world.join(node);
         }
         if let Some(membership) = world.membership_of(Target::Leader) {
             world.request_edit(&membership, &Edit { replace: NodeSet::only(node), ..Edit::default() }, false);
@@ -68,7 +68,7 @@ impl World {
             // a later step.
             remove.remove(membership.node);
         }
-        if self.offer(|workload, world| workload.change_members(world, add, remove)) {
+        if self.offer_to_workloads(|workload, world| workload.change_members(world, add, remove)) {
             return;
         }
         let needs_new_quorum_spec = membership.in_force.draft.quorum.describes_members() && wanted != members;
@@ -91,13 +91,13 @@ impl World {
         process.copied_in = None;
         process.disk_version = DiskVersion::Current;
         process.is_spare = false;
-        let word =
+        let random_u64 =
             |half| self.choose.u64(Stream::DataDirectoryId, &[u64::from(id.0), half, u64::from(process.incarnation)]);
-        let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
+        let data_directory_id = u128::from(random_u64(0)) << 64 | u128::from(random_u64(1));
         self.budget.record_join(id);
         self.processes[usize::from(id.0)].has_joined = true;
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
-        let actions = journal::format_to_join(id, nonce_bits, configuration, bootstrapped)
+        let actions = journal::format_to_join(id, data_directory_id, configuration, bootstrapped)
             .expect("the bootstrap record matches the run's first configuration");
         for action in actions {
             self.budget.record_durable(id, &action);
@@ -108,7 +108,7 @@ impl World {
         self.describe(id, || FaultText {
             label: "new disk",
             trace: "disk is replaced by an empty one".into(),
-            story: format!("{id} gets an empty disk, which joins the cluster."),
+            explanation: format!("{id} gets an empty disk, which joins the cluster."),
         });
         true
     }

@@ -17,7 +17,7 @@ impl Fault for Miscount {
         world.describe(node, || FaultText {
             label: "wrong hash",
             trace: "reports wrong hashes of its state".into(),
-            story: format!("{node} begins to report wrong hashes of its state, as if its memory were damaged."),
+            explanation: format!("{node} begins to report wrong hashes of its state, as if its memory were damaged."),
         });
         true
     }
@@ -46,8 +46,8 @@ impl World {
 }
 
 impl Fault for Outbid {
-    /// Sends each member a forged answer to a pre-vote, which claims that the sender has promised a view with the
-    /// fault's round. Such an answer is only a hint, and changes no promise.
+    /// Sends each member a forged reply to a pre-vote, which claims that the sender has promised a view with the
+    /// fault's round. Such a reply is only a hint, and changes no promise.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let nodes = world.processes.len() as u8;
         if nodes == 1 {
@@ -85,7 +85,7 @@ impl Fault for Reject {
         world.describe(node, || FaultText {
             label: "rejected",
             trace: format!("hears of a promise of {promised}"),
-            story: format!("{node} hears that {from} has promised {promised}."),
+            explanation: format!("{node} hears that {from} has promised {promised}."),
         });
         world.step_node(node, Input::Peer { from, message: PeerMessage::Reject { view, promised } }, None);
         true

@@ -34,7 +34,8 @@ use crate::{
 use iosdb_core::NodeId;
 use std::fmt;
 
-const TOO_MUCH: &str = "the cluster might not survive it; add the line \"unsafe\" to see what happens";
+/// The reason that is reported for a line that the fault budget rejects.
+const EXCEEDS_FAULT_BUDGET: &str = "the cluster might not survive it; add the line \"unsafe\" to see what happens";
 
 /// The behaviour of a fault.
 pub(crate) trait Fault: fmt::Debug {
@@ -134,15 +135,15 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
 }
 
 impl World {
-    /// Executes a line of the plan, unless the safety phase is over. The parameter `it` is the member whose event
-    /// triggered the line. A scenario refers to that member with the word `it`, as in `when any leads pause it`.
-    pub(super) fn run_plan_line(&mut self, line: usize, it: Option<NodeId>) {
+    /// Executes a line of the plan, unless the safety phase is over. `triggering_node` is the member whose event
+    /// triggered the line. A scenario refers to that member with the keyword `it`, as in `when any leads pause it`.
+    pub(super) fn run_plan_line(&mut self, line: usize, triggering_node: Option<NodeId>) {
         if self.phase != Phase::Safety {
             return;
         }
         let action = self.scenario.plan[line].action.clone();
         if self.is_traced() {
-            let target = action.target().and_then(|target| self.member_meant(&action, target, it));
+            let target = action.target().and_then(|target| self.intended_member(&action, target, triggering_node));
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
         let leader = self.resolve(Target::Leader, None);
@@ -150,32 +151,37 @@ impl World {
         if self.script.is_active {
             self.await_effect(line);
         }
-        let idle = self.why_idle(&action, it);
-        if idle.is_none() && self.perform_action(line, action, it) {
+        let idle_reason = self.reason_for_idle_fault(&action, triggering_node);
+        if idle_reason.is_none() && self.perform_action(line, action, triggering_node) {
             self.outcome.fired[line] = true;
         } else {
-            let why = idle.unwrap_or_else(|| self.why_no_effect(line, it, self.budget_rejections() > rejections));
-            self.outcome.skipped.insert(line, why);
-            self.trace(TraceEvent::NoEffect { line, why });
+            let reason = idle_reason.unwrap_or_else(|| {
+                self.reason_for_no_effect(line, triggering_node, self.budget_rejections() > rejections)
+            });
+            self.outcome.skipped.insert(line, reason);
+            self.trace(TraceEvent::NoEffect { line, why: reason });
         }
         if self.script.is_active {
             self.on_line_performed(line, leader);
         }
     }
 
+    /// The number of faults that the fault budget has rejected so far.
     fn budget_rejections(&self) -> u64 {
         [Counter::RotRefused, Counter::LiesRefused, Counter::CopiesRefused]
-            .map(|it| self.outcome.counters.get(it))
+            .map(|counter| self.outcome.counters.get(counter))
             .iter()
             .sum()
     }
 
-    fn why_no_effect(&self, line: usize, it: Option<NodeId>, is_rejected: bool) -> &'static str {
+    /// Explains why a line of the plan had no effect. `is_rejected` says whether the fault budget rejected it.
+    fn reason_for_no_effect(&self, line: usize, triggering_node: Option<NodeId>, is_rejected: bool) -> &'static str {
         let action = &self.scenario.plan[line].action;
-        let target = action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, it)?.0)]));
+        let target =
+            action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, triggering_node)?.0)]));
         match (action, target) {
             _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
-            _ if is_rejected && !self.scenario.cluster.is_unsafe => TOO_MUCH,
+            _ if is_rejected && !self.scenario.cluster.is_unsafe => EXCEEDS_FAULT_BUDGET,
             _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
             (Action::Client { .. } | Action::Lock { .. }, _) if self.system_under_test.is_some() => {
                 "the service is not the store"
@@ -184,7 +190,9 @@ impl World {
             (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
             (Action::Lock { .. }, _) => "the client has not asked for the lock",
             (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
-            _ if action.empties_disk() && self.is_bootstrapped() && !self.scenario.cluster.is_unsafe => TOO_MUCH,
+            _ if action.empties_disk() && self.is_bootstrapped() && !self.scenario.cluster.is_unsafe => {
+                EXCEEDS_FAULT_BUDGET
+            }
             (Action::CrashAll(_), _) => "all members are down",
             (Action::Restart(_), _) => "the member is running",
             (Action::Rot(_) | Action::MakeReadable(_), _) => "the disk has no such bytes at that time",
@@ -198,8 +206,8 @@ impl World {
     }
 
     /// Performs the action of a plan line. Returns whether it had an effect.
-    fn perform_action(&mut self, line: usize, action: Action, it: Option<NodeId>) -> bool {
-        let target = match action.target().map(|target| self.resolve_for(&action, target, it)) {
+    fn perform_action(&mut self, line: usize, action: Action, triggering_node: Option<NodeId>) -> bool {
+        let target = match action.target().map(|target| self.resolve_for(&action, target, triggering_node)) {
             Some(None) => return false,
             Some(found) => found,
             None => None,
@@ -268,7 +276,8 @@ impl World {
 
     /// Tells the oracle `availability` that the fault's target, if any, is disturbed now.
     fn disturb_target(&mut self, action: &Action, occurrence: Occurrence) {
-        // The loss of a disk disturbs only by its crash, and not at each later request of the operator.
+        // A fault that empties a disk disturbs its target only by crashing it. Its later occurrences are merely
+        // requests of the operator.
         if let Some((node, _)) = occurrence.target.filter(|_| !action.empties_disk()) {
             let only_delays = matches!(action, Action::Pause(_) | Action::SlowDown(_));
             self.emit(if only_delays { Kind::Slowed(node) } else { Kind::Disturbed(node) });

@@ -1,4 +1,4 @@
-//! Requests that no simulated client sends: operator requests, and invalid requests that a member must refuse.
+//! Requests that no simulated client sends: operator requests, and invalid requests that a member must reject.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -58,8 +58,7 @@ fn inspection_requests() -> Vec<ClientRequest> {
 }
 
 impl World {
-    /// Sends an operator's request to a member. The operator ignores the answer, but the oracles still check that
-    /// answer.
+    /// Sends an operator's request to a member. The operator ignores most responses, but the oracles still check them.
     pub fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
         // A plan line triggered by an earlier request may have stopped the process.
         if !self.processes[usize::from(node.0)].is_running() {
@@ -76,8 +75,8 @@ impl World {
     /// Handles a response to the operator: records the outcome of a leadership transfer, or continues a backup. All of
     /// the operator's reads are invalid, so a read result is a violation.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
-        let mark = match response {
-            // If `subject` is set, the members run a service other than the store, which might accept the read.
+        let point = match response {
+            // A service other than the store might accept the read.
             ClientResponse::Read { .. } if self.system_under_test.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
@@ -93,16 +92,15 @@ impl World {
             }
             _ => return,
         };
-        self.outcome.coverage.insert(mark);
+        self.outcome.coverage.insert(point);
     }
 
-    /// Builds duplicates of the first and the last answered write. Each duplicate must get the same answer as the
-    /// original write, or be refused.
+    /// Builds duplicates of the first and the last acknowledged write. Each duplicate must get the same reply as the
+    /// original write, or be rejected.
     fn duplicate_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
-        let answered =
-            |operation: &iosdb_checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });
-        let records = self.records.iter().zip(operations).filter(|(_, operation)| answered(operation));
+        let is_done = |operation: &iosdb_checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });
+        let records = self.records.iter().zip(operations).filter(|(_, operation)| is_done(operation));
         let mut writes = records.filter_map(|(OperationRecord { key, request, .. }, _)| {
             let (session, sequence) = (*key)?;
             Some(ClientRequest::new(

@@ -1,5 +1,6 @@
-//! Automatic replacement, as with `replace = "auto"`: an empty disk joins, and asks for the vote itself. It must not
-//! ask early, nor vote without asking. If its machine heals, it must get the vote without any operator.
+//! Automatic replacement, as with `replace = "auto"`: a member joins with an empty disk, and itself requests the vote
+//! of its lost disk. It must not request the vote too early, and must not vote without having requested it. If its
+//! machine is healed, it must get the vote without any operator.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -11,17 +12,17 @@ use crate::{
 };
 use iosdb_core::{Edit, Nanos, NodeId, NodeSet, Time, message::VoteRequest};
 
-/// A disk that waits for its vote.
+/// The state of a member with a new disk that waits for its vote.
 #[derive(Debug)]
 pub struct NewDisk {
     replace_after: Nanos,
-    /// On the clock of its machine.
+    /// When the member's process started, on the clock of its machine.
     started_at: Time,
     has_requested: bool,
 }
 
 impl NewDisk {
-    /// Each start waits for the whole time, which this returns.
+    /// Restarts the wait, because each new process has to wait for the whole of `replace_after`. Returns that duration.
     pub fn begin_wait(&mut self, local_time: Time) -> Nanos {
         self.started_at = local_time;
         self.replace_after
@@ -31,7 +32,7 @@ impl NewDisk {
 impl Fault for AutoReplace {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
-        if !world.may_lose_disk(node) || !world.join(node) {
+        if !world.try_allow_automatic_replacement(node) || !world.join(node) {
             return false;
         }
         let new_disk = NewDisk { replace_after: self.after, started_at: Time::ZERO, has_requested: false };
@@ -41,16 +42,17 @@ impl Fault for AutoReplace {
 }
 
 impl World {
-    /// Whether a member may lose its disk for good. If `word` is a role, the scenario could not leave the member out of
-    /// the stable ones, so that happens now.
-    pub(super) fn give_up_disk(&mut self, word: Target, id: NodeId) -> bool {
+    /// Returns whether member `id` may lose its disk permanently. If `target` is a role such as `leader`, the scenario
+    /// could not exclude the member from the stable members in advance, so this function tries to exclude it now.
+    pub(super) fn try_allow_disk_loss(&mut self, target: Target, id: NodeId) -> bool {
         let is_bootstrapped = self.is_bootstrapped();
         self.budget.may_wipe(id, is_bootstrapped)
-            || word != Target::Node(id) && is_bootstrapped && self.budget.give_up(id)
+            || target != Target::Node(id) && is_bootstrapped && self.budget.try_make_unstable(id)
     }
 
-    /// Applies rule 4 of the fault budget.
-    fn may_lose_disk(&mut self, id: NodeId) -> bool {
+    /// Returns whether rule 4 of the fault budget lets member `id` lose its disk, and suspends the member if that is
+    /// necessary.
+    fn try_allow_automatic_replacement(&mut self, id: NodeId) -> bool {
         let others = self.budget.stable_members().without(id);
         let knows_another = |client: &SimClient| client.members.iter().any(|member| others.contains(*member));
         let is_bootstrapped = self.is_bootstrapped_at(others);
@@ -62,7 +64,7 @@ impl World {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         let local_time = process.clock.at(now);
-        match process.new_disk.as_mut().filter(|it| local_time >= it.started_at + it.replace_after) {
+        match process.new_disk.as_mut().filter(|new_disk| local_time >= new_disk.started_at + new_disk.replace_after) {
             _ if request != VoteRequest::Replace => {}
             None => self.report_violation(Oracle::Change, format!("{id} asks too early for the vote of its old disk")),
             Some(NewDisk { has_requested: true, .. }) => {}
@@ -72,7 +74,7 @@ impl World {
                 self.describe(id, || FaultText {
                     label: "asks for the vote",
                     trace: "asks for the vote of its old disk".into(),
-                    story: format!("{id} asks for the vote, because its old disk has been silent long enough."),
+                    explanation: format!("{id} asks for the vote, because its old disk has been silent long enough."),
                 });
             }
         }

@@ -1,15 +1,18 @@
-//! Scenarios with the directive `lifecycle`: machines with addresses, command lines and data directories.
+//! Runs scenarios with the directive `lifecycle`. They simulate a *fleet*: machines with addresses, command lines and
+//! data directories.
 //!
 //! Such a run may have several clusters, forked logs, and two processes of one member. The ghost and the fault budget
-//! assume one log, so they are off. Queue, disks, partitions, plan and trace are those of every run. `n2` names a
-//! machine, and is its address. The member that runs there may have another id.
+//! assume a single log, so they are disabled. The event queue, disks, partitions, plan and trace are the same as in
+//! other runs. Here `n2` is the name and the address of a machine. The member that runs on that machine may have
+//! another id.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `startup` | performs the steps of [`Startup`](iosdb_core::lifecycle::Startup), and takeovers |
 //! | `sockets` | connections, as the real driver makes them with its [`Gate`] |
 //! | `node` | the loop around a node, and its client |
-//! | `operator` | brings service back after the plan, from what members report |
+//! | `operator` | restores service after the plan, using only what members report |
+//! | `rules` | the oracles |
 //! | `rules` | the oracles |
 
 mod node;
@@ -42,10 +45,11 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often a process dials, and checks its connections.
+/// How often a process dials its peers and checks its connections.
 const TICK: Nanos = Nanos::millis(250);
 const TICKS_PER_SECOND: u64 = 4;
-/// The time for one change of a directory, or for a supervisor's restart. A crash may fall between any two.
+/// The duration of one change to a data directory, or of a restart by a supervisor. A crash may occur between any two
+/// such steps.
 const STEP_TIME: Nanos = Nanos::millis(20);
 /// The time of day at which a run begins.
 const FIRST_UNIX_NS: u64 = 1_800_000_000_000_000_000;
@@ -55,10 +59,10 @@ pub(super) struct Fleet {
     machines: Vec<Machine>,
     sockets: Vec<sockets::Socket>,
     backup: Option<service::Machine<AnyService>>,
-    truth: rules::Truth,
+    truth: rules::GroundTruth,
 }
 
-/// What a machine has beside its [`Process`](super::process::Process), which holds the node and the journal.
+/// The state of a machine, apart from its [`Process`](super::process::Process), which holds the node and the journal.
 struct Machine {
     image: Image,
     copy: Option<(Image, SimDisk)>,
@@ -66,7 +70,7 @@ struct Machine {
     driver: Option<Driver>,
 }
 
-/// What a snapshot of a machine holds, apart from the journal.
+/// What a copy of a machine, such as a VM snapshot, contains in addition to the journal.
 #[derive(Clone)]
 struct Image {
     /// The address that the member announces. A clone announces that of its original.
@@ -75,13 +79,15 @@ struct Image {
     directory: Directory,
 }
 
+/// The contents of a data directory, apart from the journal.
 #[derive(Clone, Default)]
 struct Directory {
     metadata: Option<Metadata>,
     backup: Option<service::Machine<AnyService>>,
-    past: rules::Past,
+    history: rules::DirectoryHistory,
 }
 
+/// The state of the driver in a running process.
 #[derive(Default)]
 struct Driver {
     start: startup::Start,
@@ -89,12 +95,13 @@ struct Driver {
     gate: Option<Gate>,
     sockets: BTreeSet<usize>,
     links: BTreeMap<NodeId, usize>,
-    /// The machine at the address of each other member, and when there last was a link to that member.
+    /// For each other member: the machine at its address, and the last time at which there was a link to it.
     peers: BTreeMap<NodeId, (NodeId, Time)>,
     ticks: u64,
     observed: rules::Observed,
 }
 
+/// An item that the fleet has put into the event queue.
 #[derive(Clone, Debug)]
 pub enum FleetStep {
     Startup,
@@ -112,6 +119,7 @@ fn machine_at(addresses: &Addresses) -> Option<NodeId> {
 }
 
 impl World {
+    /// Runs the scenario's plan, and then lets the operator restore service.
     pub(super) fn run_fleet(&mut self) {
         let members: NodeSet = self.scenario.cluster.initial_members().into_iter().collect();
         let machine = |address| {
@@ -139,25 +147,28 @@ impl World {
             self.queue.skip_to(until);
             return false;
         };
-        if self.is_stale(&item) {
+        if self.discard_if_stale(&item) {
             return true;
         }
         self.outcome.events += 1;
         assert!(self.outcome.events <= self.events_max(), "too many events per simulated second");
         self.fold_digest(self.now().0 ^ item.fingerprint());
         match item {
-            Scheduled::Line { line, it } => self.run_plan_line(line, it),
+            Scheduled::Line { line, triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
-            Scheduled::Start { node, incarnation } if self.incarnation_of(node) == incarnation => _ = self.launch(node),
-            Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => self.feed(node, Input::Wake),
+            Scheduled::Start { node, incarnation } if self.incarnation_of(node) == incarnation => {
+                _ = self.start_process(node)
+            }
+            Scheduled::EndOfIteration { node } | Scheduled::Timer { node } => self.feed_input(node, Input::Wake),
             Scheduled::DiskDone { node, op } => self.complete_disk_operation(node.0, op),
-            Scheduled::Fleet { node: (at, incarnation), step } => match step {
+            Scheduled::Fleet { node: (machine_id, incarnation), step } => match step {
                 FleetStep::Arrive { socket, message_id, frame } => self.arrive(socket, message_id, *frame),
-                _ if self.incarnation_of(at) != incarnation || !self.has_process(at) => {}
-                FleetStep::Startup => self.continue_startup(at),
-                FleetStep::Tick => self.tick(at),
+                _ if self.incarnation_of(machine_id) != incarnation || !self.has_process(machine_id) => {}
+                FleetStep::Startup => self.continue_startup(machine_id),
+                FleetStep::Tick => self.tick(machine_id),
                 FleetStep::StoreMetadata => {
-                    self.directory(at).metadata = self.driver(at).gate.as_ref().map(|gate| gate.metadata.clone());
+                    self.directory(machine_id).metadata =
+                        self.driver(machine_id).gate.as_ref().map(|gate| gate.metadata.clone());
                 }
             },
             _ => {}
@@ -165,114 +176,141 @@ impl World {
         true
     }
 
-    fn tick(&mut self, at: NodeId) {
-        self.after(TICK, at, FleetStep::Tick);
-        self.driver(at).ticks += 1;
-        self.check_machine(at);
-        let is_second = self.driver(at).ticks.is_multiple_of(TICKS_PER_SECOND);
-        self.tend_sockets(at, is_second);
+    /// Does the periodic work of a process: checks the oracles, maintains connections, and once a second sends
+    /// requests.
+    fn tick(&mut self, machine_id: NodeId) {
+        self.schedule_fleet_step(TICK, machine_id, FleetStep::Tick);
+        self.driver(machine_id).ticks += 1;
+        self.check_machine(machine_id);
+        let is_second = self.driver(machine_id).ticks.is_multiple_of(TICKS_PER_SECOND);
+        self.maintain_sockets(machine_id, is_second);
         if is_second {
-            self.read_and_write(at);
+            self.read_and_write(machine_id);
         }
     }
 
-    /// Performs a line of the plan, and returns whether it had an effect. `None` if it acts as in every run.
+    /// Performs a line of the plan, and returns whether it had an effect. Returns `None` if the action needs no special
+    /// handling in a fleet.
     pub(super) fn act_on_fleet(&mut self, action: &Action, target: Option<NodeId>) -> Option<bool> {
         if let Action::CrashAll(all) = action {
-            return Some(self.machine_names().filter(|at| self.kill(*at, all.power.0, all.restart_after)).count() > 0);
+            return Some(
+                self.machine_names()
+                    .filter(|machine_id| self.kill(*machine_id, all.power.0, all.restart_after))
+                    .count()
+                    > 0,
+            );
         }
-        let at = target?;
-        let position = usize::from(at.0);
+        let machine_id = target?;
+        let position = usize::from(machine_id.0);
         match action {
-            Action::Crash(crash) => return Some(self.kill(at, crash.power.0, crash.restart_after)),
-            Action::Restart(_) => return Some(self.launch(at)),
-            Action::Resume(_) => return Some(self.lift_quarantine(at)),
-            Action::AddMember(_) => return Some(self.resolve_leader().is_some_and(|by| self.free_capacity(by, at))),
-            Action::StartMember(start) => self.start_with(at, start.command),
-            Action::TakeOver(_) => self.command_takeover(at),
-            Action::WipeDisk(_) => self.wipe_directory(at),
+            Action::Crash(crash) => return Some(self.kill(machine_id, crash.power.0, crash.restart_after)),
+            Action::Restart(_) => return Some(self.start_process(machine_id)),
+            Action::Resume(_) => return Some(self.lift_quarantine(machine_id)),
+            Action::AddMember(_) => {
+                return Some(
+                    self.resolve_leader().is_some_and(|leader| self.prepare_for_new_member(leader, machine_id)),
+                );
+            }
+            Action::StartMember(start) => self.start_with(machine_id, start.command),
+            Action::TakeOver(_) => self.command_takeover(machine_id),
+            Action::WipeDisk(_) => self.wipe_directory(machine_id),
             Action::SaveBackup(_) => {
-                self.fleet.backup = self.survivor(at).map(|survivor| survivor.into_successor().1);
+                self.fleet.backup = self.survivor(machine_id).map(|survivor| survivor.into_successor().1);
                 return Some(self.fleet.backup.is_some());
             }
             Action::UnpackBackup(_) if self.fleet.backup.is_none() => return Some(false),
             Action::UnpackBackup(_) => {
-                self.wipe_directory(at);
-                self.directory(at).backup = self.fleet.backup.clone();
+                self.wipe_directory(machine_id);
+                self.directory(machine_id).backup = self.fleet.backup.clone();
             }
-            Action::CopyDisk(_) => self.fleet.machines[position].copy = Some(self.take_image(at)),
+            Action::CopyDisk(_) => self.fleet.machines[position].copy = Some(self.take_image(machine_id)),
             Action::RestoreDisk(_) => {
-                return Some(self.machine(at).copy.clone().map(|copy| self.put_image(at, copy)).is_some());
+                return Some(
+                    self.machine(machine_id).copy.clone().map(|copy| self.put_image(machine_id, copy)).is_some(),
+                );
             }
             Action::CloneMember(_) => {
                 let last = NodeId(self.scenario.cluster.nodes - 1);
-                self.put_image(last, self.take_image(at));
-                self.launch(last);
+                self.put_image(last, self.take_image(machine_id));
+                self.start_process(last);
             }
             _ => return None,
         }
         Some(true)
     }
 
-    fn take_image(&self, at: NodeId) -> (Image, SimDisk) {
-        let mut disk = self.processes[usize::from(at.0)].disk.clone();
+    fn take_image(&self, machine_id: NodeId) -> (Image, SimDisk) {
+        let mut disk = self.processes[usize::from(machine_id.0)].disk.clone();
         disk.crash_process(|_, steps| steps);
-        (self.machine(at).image.clone(), disk)
+        (self.machine(machine_id).image.clone(), disk)
     }
 
-    fn put_image(&mut self, at: NodeId, (image, mut disk): (Image, SimDisk)) {
-        self.kill(at, true, Some(STEP_TIME));
+    fn put_image(&mut self, machine_id: NodeId, (image, mut disk): (Image, SimDisk)) {
+        self.kill(machine_id, true, Some(STEP_TIME));
         self.fleet.truth.copied_disks.extend(identity_in(&mut disk).map(|identity| identity.nonce));
         let original = image.address;
-        self.fleet.machines[usize::from(at.0)].image = image;
-        self.processes[usize::from(at.0)].disk = disk;
-        self.tell(at, "copy", || format!("gets a copy of the directory and the command line of {original}"));
+        self.fleet.machines[usize::from(machine_id.0)].image = image;
+        self.processes[usize::from(machine_id.0)].disk = disk;
+        self.trace_machine(machine_id, "copy", || {
+            format!("gets a copy of the directory and the command line of {original}")
+        });
     }
 
-    fn wipe_directory(&mut self, at: NodeId) {
-        self.kill(at, false, Some(STEP_TIME));
-        self.processes[usize::from(at.0)].disk.wipe();
-        *self.directory(at) = Directory::default();
+    fn wipe_directory(&mut self, machine_id: NodeId) {
+        self.kill(machine_id, false, Some(STEP_TIME));
+        self.processes[usize::from(machine_id.0)].disk.wipe();
+        *self.directory(machine_id) = Directory::default();
         self.outcome.counters.count(Counter::DisksWiped);
-        self.tell(at, "wiped", || "loses its data directory".into());
+        self.trace_machine(machine_id, "wiped", || "loses its data directory".into());
     }
 
-    fn kill(&mut self, at: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
-        let had_process = self.has_process(at);
+    /// Crashes the process on a machine. Returns false if there is none.
+    fn kill(&mut self, machine_id: NodeId, lost_power: bool, restart_after: Option<Nanos>) -> bool {
+        let had_process = self.has_process(machine_id);
         if had_process {
             self.outcome.counters.count(if lost_power { Counter::CrashesPower } else { Counter::CrashesProcess });
-            self.trace(TraceEvent::Crashed { node: at, lost_power });
-            self.end_process(at, lost_power);
-            self.schedule_after(restart_after, Scheduled::Start { node: at, incarnation: self.incarnation_of(at) });
+            self.trace(TraceEvent::Crashed { node: machine_id, lost_power });
+            self.end_process(machine_id, lost_power);
+            self.schedule_after(
+                restart_after,
+                Scheduled::Start { node: machine_id, incarnation: self.incarnation_of(machine_id) },
+            );
         }
         had_process
     }
 
-    fn end_process(&mut self, at: NodeId, lost_power: bool) {
+    fn end_process(&mut self, machine_id: NodeId, lost_power: bool) {
         let choose = self.choose;
-        let process = &mut self.processes[usize::from(at.0)];
+        let process = &mut self.processes[usize::from(machine_id.0)];
         process.node = None;
         process.deadline = None;
         process.leading = None;
         process.device_reads.clear();
         if lost_power {
-            self.lose_power(at);
+            self.lose_power(machine_id);
         } else {
             process.disk.crash_process(|unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(at, unsynced)) as usize
+                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(machine_id, unsynced)) as usize
             });
         }
-        self.close_sockets(at, lost_power);
-        self.fleet.machines[usize::from(at.0)].driver = None;
+        self.close_sockets(machine_id, lost_power);
+        self.fleet.machines[usize::from(machine_id.0)].driver = None;
     }
 
-    fn after(&mut self, delay: Nanos, at: NodeId, step: FleetStep) {
-        self.schedule_after(Some(delay), Scheduled::Fleet { node: (at, self.incarnation_of(at)), step });
+    fn schedule_fleet_step(&mut self, delay: Nanos, machine_id: NodeId, step: FleetStep) {
+        self.schedule_after(
+            Some(delay),
+            Scheduled::Fleet { node: (machine_id, self.incarnation_of(machine_id)), step },
+        );
     }
 
     /// Traces a sentence that begins with the name of the machine.
-    fn tell(&mut self, at: NodeId, label: &'static str, text: impl Fn() -> String) {
-        self.describe(at, || FaultText { label, trace: text(), story: format!("{at} {}.", text()) });
+    fn trace_machine(&mut self, machine_id: NodeId, label: &'static str, text: impl Fn() -> String) {
+        self.describe(machine_id, || FaultText {
+            label,
+            trace: text(),
+            explanation: format!("{machine_id} {}.", text()),
+        });
     }
 
     fn unix_time(&self) -> UnixTime {
@@ -283,27 +321,27 @@ impl World {
         (0..self.scenario.cluster.nodes).map(NodeId)
     }
 
-    fn incarnation_of(&self, at: NodeId) -> u32 {
-        self.processes[usize::from(at.0)].incarnation
+    fn incarnation_of(&self, machine_id: NodeId) -> u32 {
+        self.processes[usize::from(machine_id.0)].incarnation
     }
 
-    fn node_at(&self, at: NodeId) -> Option<&Node<AnyService>> {
-        self.processes[usize::from(at.0)].node.as_ref()
+    fn node_at(&self, machine_id: NodeId) -> Option<&Node<AnyService>> {
+        self.processes[usize::from(machine_id.0)].node.as_ref()
     }
 
-    fn machine(&self, at: NodeId) -> &Machine {
-        &self.fleet.machines[usize::from(at.0)]
+    fn machine(&self, machine_id: NodeId) -> &Machine {
+        &self.fleet.machines[usize::from(machine_id.0)]
     }
 
-    fn has_process(&self, at: NodeId) -> bool {
-        self.machine(at).driver.is_some()
+    fn has_process(&self, machine_id: NodeId) -> bool {
+        self.machine(machine_id).driver.is_some()
     }
 
-    fn directory(&mut self, at: NodeId) -> &mut Directory {
-        &mut self.fleet.machines[usize::from(at.0)].image.directory
+    fn directory(&mut self, machine_id: NodeId) -> &mut Directory {
+        &mut self.fleet.machines[usize::from(machine_id.0)].image.directory
     }
 
-    fn driver(&mut self, at: NodeId) -> &mut Driver {
-        self.fleet.machines[usize::from(at.0)].driver.as_mut().expect("a process runs")
+    fn driver(&mut self, machine_id: NodeId) -> &mut Driver {
+        self.fleet.machines[usize::from(machine_id.0)].driver.as_mut().expect("a process runs")
     }
 }

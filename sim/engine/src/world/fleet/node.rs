@@ -22,12 +22,13 @@ use iosdb_store::{Operation, encode_list};
 
 impl World {
     /// The node of a machine, unless it is in quarantine.
-    pub(super) fn active_node(&self, at: NodeId) -> Option<&Node<AnyService>> {
-        self.node_at(at).filter(|node| node.quarantine().is_none())
+    pub(super) fn active_node(&self, machine_id: NodeId) -> Option<&Node<AnyService>> {
+        self.node_at(machine_id).filter(|node| node.quarantine().is_none())
     }
 
-    /// Runs `act` between the lines of the plan that wait for `event`, unless one of them ends the node.
-    fn around(&mut self, event: Option<ProtocolEvent>, act: impl FnOnce(&mut Self)) {
+    /// Runs `act`, and before and after it the lines of the plan that wait for `event`. Skips `act` if the node is
+    /// down, or if one of those lines stops it.
+    fn with_triggers(&mut self, event: Option<ProtocolEvent>, act: impl FnOnce(&mut Self)) {
         let Some(event) = event else { return act(self) };
         if self.node_at(event.node).is_some() && self.trigger(&event, true) {
             act(self);
@@ -35,18 +36,19 @@ impl World {
         }
     }
 
-    pub(super) fn feed(&mut self, at: NodeId, input: Input) {
+    /// Passes an input to the node of a machine, and performs the outputs.
+    pub(super) fn feed_input(&mut self, machine_id: NodeId, input: Input) {
         let event = match &input {
-            Input::Peer { from, message } => Some(message_event(at, EventKind::Receives, message, *from)),
-            Input::Disk { .. } => Some(event_at(at, EventKind::Syncs)),
+            Input::Peer { from, message } => Some(message_event(machine_id, EventKind::Receives, message, *from)),
+            Input::Disk { .. } => Some(event_at(machine_id, EventKind::Syncs)),
             _ => None,
         };
-        self.around(event, |world| world.step_machine(at, input));
+        self.with_triggers(event, |world| world.step_machine(machine_id, input));
     }
 
-    fn step_machine(&mut self, at: NodeId, input: Input) {
+    fn step_machine(&mut self, machine_id: NodeId, input: Input) {
         let now = self.now();
-        let process = &mut self.processes[usize::from(at.0)];
+        let process = &mut self.processes[usize::from(machine_id.0)];
         let Some(node) = &mut process.node else { return };
         let local_time = process.clock.read(now);
         let was_quarantined = node.quarantine().is_some();
@@ -55,67 +57,73 @@ impl World {
         node.step(local_time, input, &mut outputs);
         let is_quarantined = node.quarantine().is_some();
         self.fold_digest(outputs.len() as u64);
-        self.add_step_to_timeline(at);
+        self.add_step_to_timeline(machine_id);
         if was_quarantined && is_quarantined {
-            self.check_silence(at, &outputs);
+            self.check_silence(machine_id, &outputs);
         }
         for output in outputs {
-            self.around(Some(event_at(at, EventKind::Outputs)), |world| world.perform_output(at, output));
+            self.with_triggers(Some(event_at(machine_id, EventKind::Outputs)), |world| {
+                world.perform_output(machine_id, output)
+            });
         }
         if is_quarantined && !was_quarantined {
-            self.close_sockets(at, false);
+            self.close_sockets(machine_id, false);
         }
-        self.schedule(at);
+        self.schedule(machine_id);
     }
 
-    fn perform_output(&mut self, at: NodeId, output: Output) {
+    fn perform_output(&mut self, machine_id: NodeId, output: Output) {
         match output {
-            Output::Send { to, message } => self.send_to_peers(at, to, &message),
-            Output::Disk { op, action } => self.around(Some(event_at(at, EventKind::Writes)), |world| {
-                world.submit(at, world.incarnation_of(at), op, action);
+            Output::Send { to, message } => self.send_to_peers(machine_id, to, &message),
+            Output::Disk { op, action } => self.with_triggers(Some(event_at(machine_id, EventKind::Writes)), |world| {
+                world.submit(machine_id, world.incarnation_of(machine_id), op, action);
             }),
-            Output::Reply { connection, response } => self.take_response(at, connection, &response),
-            Output::Newcomer { peer, start, rejection } => self.respond_to_newcomer(at, (peer, start), rejection),
+            Output::Reply { connection, response } => self.handle_response(machine_id, connection, &response),
+            Output::Newcomer { peer, start, rejection } => {
+                self.respond_to_newcomer(machine_id, (peer, start), rejection)
+            }
             Output::Event(node_event) => {
-                let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(at, kind) };
-                self.around(EventKind::of_node_event(&node_event).map(event), |world| world.take_note(at, node_event));
+                let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(machine_id, kind) };
+                self.with_triggers(EventKind::of_node_event(&node_event).map(event), |world| {
+                    world.record_node_event(machine_id, node_event)
+                });
             }
             Output::Fence(fault) => {
-                self.check_stop(at, &fault);
-                self.trace(TraceEvent::Fenced { node: at, fault });
-                self.end_process(at, false);
+                self.check_stop(machine_id, &fault);
+                self.trace(TraceEvent::Fenced { node: machine_id, fault });
+                self.end_process(machine_id, false);
             }
             Output::Close { .. } => {}
             Output::Stopped => unreachable!("nobody asks for a shutdown"),
         }
     }
 
-    fn send_to_peers(&mut self, at: NodeId, to: NodeSet, message: &PeerMessage) {
+    fn send_to_peers(&mut self, machine_id: NodeId, to: NodeSet, message: &PeerMessage) {
         self.cover_message(message);
         for peer in to.iter() {
-            let Some(socket) = self.linked_socket(at, peer) else { continue };
+            let Some(socket) = self.linked_socket(machine_id, peer) else { continue };
             self.outcome.sent.count(MessageFields::of(message).kind);
-            let event = message_event(at, EventKind::Sends, message, peer);
-            self.around(Some(event), |world| world.send_frame(socket, Frame::Message(message.clone())));
+            let event = message_event(machine_id, EventKind::Sends, message, peer);
+            self.with_triggers(Some(event), |world| world.send_frame(socket, Frame::Message(message.clone())));
         }
     }
 
-    fn take_note(&mut self, at: NodeId, node_event: NodeEvent) {
+    fn record_node_event(&mut self, machine_id: NodeId, node_event: NodeEvent) {
         match &node_event {
-            NodeEvent::Leading { view, .. } => self.processes[usize::from(at.0)].leading = Some(*view),
-            NodeEvent::SteppedDown { .. } => self.processes[usize::from(at.0)].leading = None,
-            NodeEvent::Quarantined(reason) => self.check_quarantine(at, reason),
-            NodeEvent::Bootstrapped { .. } => self.record_disk(at),
+            NodeEvent::Leading { view, .. } => self.processes[usize::from(machine_id.0)].leading = Some(*view),
+            NodeEvent::SteppedDown { .. } => self.processes[usize::from(machine_id.0)].leading = None,
+            NodeEvent::Quarantined(reason) => self.check_quarantine(machine_id, reason),
+            NodeEvent::Bootstrapped { .. } => self.record_disk(machine_id),
             _ => {}
         }
         counter_of(&node_event).into_iter().for_each(|counter| self.outcome.counters.count(counter));
-        self.trace(TraceEvent::NodeEvent { node: at, node_event });
+        self.trace(TraceEvent::NodeEvent { node: machine_id, node_event });
     }
 
-    pub(super) fn complete_disk_operation(&mut self, at: NodeId, op: OpId) {
-        let process = &mut self.processes[usize::from(at.0)];
+    pub(super) fn complete_disk_operation(&mut self, machine_id: NodeId, op: OpId) {
+        let process = &mut self.processes[usize::from(machine_id.0)];
         if let Some(result) = process.finish_device_read(op) {
-            return self.feed(at, Input::Disk { op, result });
+            return self.feed_input(machine_id, Input::Disk { op, result });
         }
         let (action, next) = process.disk.complete(op);
         let result = match action {
@@ -125,18 +133,22 @@ impl World {
             }
             _ => DiskResult::Done,
         };
-        next.into_iter().for_each(|(op, latency)| self.run_on_disk(at, op, latency));
-        self.trace(TraceEvent::Synced { node: at, incarnation: self.incarnation_of(at), op });
-        self.feed(at, Input::Disk { op, result });
+        next.into_iter().for_each(|(op, latency)| self.run_on_disk(machine_id, op, latency));
+        self.trace(TraceEvent::Synced { node: machine_id, incarnation: self.incarnation_of(machine_id), op });
+        self.feed_input(machine_id, Input::Disk { op, result });
     }
 
-    pub(super) fn request(&mut self, at: NodeId, connection: ConnectionId, body: impl Into<Body>) {
-        self.feed(at, Input::Client { connection, request: ClientRequest::new(self.now().0, body.into()) });
+    pub(super) fn request(&mut self, machine_id: NodeId, connection: ConnectionId, body: impl Into<Body>) {
+        self.feed_input(
+            machine_id,
+            Input::Client { connection, request: ClientRequest::new(self.now().0, body.into()) },
+        );
     }
 
-    /// Reads, and at a leader writes a new key. Each operation has its own connection, whose number is in the key.
-    pub(super) fn read_and_write(&mut self, at: NodeId) {
-        let Some(node) = self.node_at(at) else { return };
+    /// Sends a read to the node. If the node leads or is in quarantine, also registers a session, in order to write a
+    /// new key. Each operation has its own connection, whose number is part of the key.
+    pub(super) fn read_and_write(&mut self, machine_id: NodeId) {
+        let Some(node) = self.node_at(machine_id) else { return };
         let is_quarantined = node.quarantine().is_some();
         let leads = node.leader() == Some(node.id());
         let mode = match self.outcome.operations % 2 {
@@ -147,11 +159,11 @@ impl World {
         let read = Body::Read { mode, payload: encode_list(&[Operation::get(b"k")]).into() };
         for body in [read].into_iter().chain((leads || is_quarantined).then_some(Body::Register)) {
             self.outcome.operations += 1;
-            self.request(at, ConnectionId(self.outcome.operations), body);
+            self.request(machine_id, ConnectionId(self.outcome.operations), body);
         }
     }
 
-    fn take_response(&mut self, at: NodeId, connection: ConnectionId, response: &ClientResponse) {
+    fn handle_response(&mut self, machine_id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let key = format!("k{}", connection.0);
         match *response {
             ClientResponse::Registered { session, .. } => {
@@ -159,13 +171,17 @@ impl World {
                 let sequence = Sequence(1);
                 let acked = Sequence(0);
                 let timeout = Nanos::FOREVER;
-                return self.request(at, connection, Body::Write { session, sequence, acked, timeout, payload });
+                return self.request(
+                    machine_id,
+                    connection,
+                    Body::Write { session, sequence, acked, timeout, payload },
+                );
             }
             ClientResponse::Written { revision, .. } => {
-                self.trace_write(OPERATIONS_MAX + connection.0 as u32, format!("put {key} v, at {at}"));
-                self.check_write(at, key, revision);
+                self.trace_write(OPERATIONS_MAX + connection.0 as u32, format!("put {key} v, at {machine_id}"));
+                self.check_write(machine_id, key, revision);
             }
-            ClientResponse::Read { tag, .. } => self.check_read(at, Time(tag)),
+            ClientResponse::Read { tag, .. } => self.check_read(machine_id, Time(tag)),
             ClientResponse::Rejected { .. } => return self.outcome.counters.count(Counter::AllNotDone),
             _ => return,
         }

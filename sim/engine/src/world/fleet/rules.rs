@@ -1,11 +1,15 @@
-//! The oracles of a fleet. They compare members with what the simulator knows of each directory.
+//! The oracles of a fleet. They compare the behavior of members with what the simulator knows about each data
+//! directory.
 //!
-//! - A linearizable read sees all writes that its cluster has acknowledged or begun with. After a disk was copied, it
-//!   sees at least those of its leader. No member drops a write that it has executed, and neither does its takeover.
-//! - A takeover that loses a write has warned of that. It does not happen beside a leader or another takeover.
-//! - Each quarantine has a cause, and lasts until it is lifted. In it, a node sends nothing and serves no data.
-//! - An old site stops once it reaches its successor, and an empty member once an older cluster reaches it.
-//! - No caller takes the place of a voter whose link works.
+//! - A linearizable read sees all writes that its cluster has acknowledged or started with. If a disk of the cluster
+//!   was copied, the read sees at least the writes that its leader has acknowledged. No member drops a write that it
+//!   has executed, not even in a takeover.
+//! - A takeover that loses a write has warned about the loss. A takeover does not happen while a leader or another
+//!   takeover of the same cluster is reachable.
+//! - Each quarantine has a cause, and lasts until it is lifted. A node in quarantine sends nothing and serves no data.
+//! - A member of a cluster that was taken over stops once it reaches the successor cluster. A member that was
+//!   bootstrapped on an empty disk stops once it is reached by the older cluster in which that machine had a vote.
+//! - An incoming connection never replaces the working link to a voter.
 
 use super::{machine_at, startup::Stage};
 use crate::{coverage::CoveragePoint, oracle::Oracle, system_under_test::AnyService, world::World};
@@ -17,19 +21,20 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Ticks in which a member without a link dials, and gets its answer.
+/// The number of ticks that a member without a link needs to dial a peer and get the response.
 const DIAL_TICKS: u32 = 8;
 
 type Keys = BTreeSet<Vec<u8>>;
 
+/// What the simulator knows about the whole fleet. It takes the place of the ghost.
 #[derive(Default)]
-pub(super) struct Truth {
+pub(super) struct GroundTruth {
     /// The disks that were rolled back or cloned.
     pub copied_disks: BTreeSet<DataDirectoryId>,
     disks: BTreeSet<(ClusterId, DataDirectoryId)>,
     writes: Vec<Write>,
     highest_revision: Revision,
-    /// Each cluster that was taken over, with the disk that did it.
+    /// Each cluster that was taken over, with the disk on which the takeover ran.
     takeovers: Vec<(ClusterId, DataDirectoryId)>,
 }
 
@@ -41,15 +46,15 @@ struct Write {
     process: (NodeId, u32),
 }
 
-/// What has happened to a directory. A copy takes it along.
+/// The history of a data directory. A copy of the directory inherits it.
 #[derive(Clone, Default)]
-pub(super) struct Past {
+pub(super) struct DirectoryHistory {
     began_empty: bool,
-    /// The keys with which the cluster began, and the highest revision of any cluster until then.
+    /// The keys with which the cluster started, and the highest revision of any cluster until then.
     inherited: (Keys, Revision),
     ancestors: Vec<(ClusterId, DataDirectoryId)>,
-    /// The keys that the member had executed a tick before its last one.
-    held: Keys,
+    /// The keys that the member's store held at the last tick but one.
+    held_keys: Keys,
     is_retired: bool,
     pub was_forced: bool,
 }
@@ -58,13 +63,15 @@ pub(super) struct Past {
 #[derive(Default)]
 pub(super) struct Observed {
     keys: Keys,
-    /// For how many ticks in a row each other process has been a reason to stop, or to refuse a takeover.
+    /// The other processes whose presence obliges this one to stop or to reject a takeover. Each key is the machine,
+    /// its incarnation and the reason. Each value is the number of consecutive ticks for which that has been so.
     objections: BTreeMap<(NodeId, u32, &'static str), u32>,
     /// The time of the latest write that a read has returned.
     pub served_at: Time,
 }
 
-impl Past {
+impl DirectoryHistory {
+    /// The history of an empty disk that joins the cluster of this directory.
     pub(super) fn of_joiner(&self) -> Self {
         Self { inherited: self.inherited.clone(), ancestors: self.ancestors.clone(), ..Self::default() }
     }
@@ -75,223 +82,281 @@ fn keys_of(service: &AnyService) -> Keys {
 }
 
 impl World {
-    fn demand(&mut self, oracle: Oracle, holds: bool, text: impl FnOnce() -> String) {
+    /// Counts a check of `oracle`, and reports a violation unless `holds` is true.
+    fn require(&mut self, oracle: Oracle, holds: bool, text: impl FnOnce() -> String) {
         self.outcome.checks.count(oracle);
         if !holds {
             self.report_violation(oracle, text());
         }
     }
 
-    fn past(&self, at: NodeId) -> &Past {
-        &self.machine(at).image.directory.past
+    fn directory_history(&self, machine_id: NodeId) -> &DirectoryHistory {
+        &self.machine(machine_id).image.directory.history
     }
 
-    pub(super) fn disk_at(&self, at: NodeId) -> DataDirectoryId {
-        identity_in(&mut &self.processes[usize::from(at.0)].disk).expect("the machine has a disk").nonce
+    pub(super) fn disk_at(&self, machine_id: NodeId) -> DataDirectoryId {
+        identity_in(&mut &self.processes[usize::from(machine_id.0)].disk).expect("the machine has a disk").nonce
     }
 
-    fn cluster_at(&self, at: NodeId) -> Option<ClusterId> {
-        self.node_at(at)?.status().cluster
+    fn cluster_at(&self, machine_id: NodeId) -> Option<ClusterId> {
+        self.node_at(machine_id)?.status().cluster
     }
 
-    fn token_at(&self, at: NodeId) -> Option<&String> {
-        self.machine(at).image.directory.metadata.as_ref()?.ancestry.token.as_ref()
+    fn token_at(&self, machine_id: NodeId) -> Option<&String> {
+        self.machine(machine_id).image.directory.metadata.as_ref()?.ancestry.token.as_ref()
     }
 
-    /// Whether a disk of this cluster may have forgotten votes.
+    /// Whether a disk of this cluster was rolled back or cloned, and so may have forgotten votes.
     fn has_copy(&self, cluster: Option<ClusterId>) -> bool {
-        let Truth { disks, copied_disks, .. } = &self.fleet.truth;
-        disks.iter().any(|(of, disk)| Some(*of) == cluster && copied_disks.contains(disk))
+        let GroundTruth { disks, copied_disks, .. } = &self.fleet.truth;
+        disks.iter().any(|(disk_cluster, disk)| Some(*disk_cluster) == cluster && copied_disks.contains(disk))
     }
 
-    pub(super) fn record_disk(&mut self, at: NodeId) {
-        self.fleet.truth.disks.extend(self.cluster_at(at).map(|cluster| (cluster, self.disk_at(at))));
+    pub(super) fn record_disk(&mut self, machine_id: NodeId) {
+        self.fleet.truth.disks.extend(self.cluster_at(machine_id).map(|cluster| (cluster, self.disk_at(machine_id))));
     }
 
-    pub(super) fn past_of_state(&self, state: Option<&Machine<AnyService>>) -> Past {
+    pub(super) fn initial_directory_history(&self, state: Option<&Machine<AnyService>>) -> DirectoryHistory {
         let inherited = state.map(|state| (keys_of(state.service()), self.fleet.truth.highest_revision));
-        Past { began_empty: state.is_none(), inherited: inherited.unwrap_or_default(), ..Past::default() }
+        DirectoryHistory {
+            began_empty: state.is_none(),
+            inherited: inherited.unwrap_or_default(),
+            ..DirectoryHistory::default()
+        }
     }
 
-    pub(super) fn check_write(&mut self, at: NodeId, key: String, revision: Revision) {
-        let is_new = revision > self.past(at).inherited.1;
-        self.demand(Oracle::Restore, is_new, || format!("the restored cluster of {at} repeats a revision"));
-        let write = Write { key, cluster: self.cluster_at(at), at: self.now(), process: (at, self.incarnation_of(at)) };
+    pub(super) fn check_write(&mut self, machine_id: NodeId, key: String, revision: Revision) {
+        let is_new = revision > self.directory_history(machine_id).inherited.1;
+        self.require(Oracle::Restore, is_new, || format!("the restored cluster of {machine_id} repeats a revision"));
+        let write = Write {
+            key,
+            cluster: self.cluster_at(machine_id),
+            at: self.now(),
+            process: (machine_id, self.incarnation_of(machine_id)),
+        };
         self.fleet.truth.writes.push(write);
         self.fleet.truth.highest_revision = self.fleet.truth.highest_revision.max(revision);
     }
 
-    pub(super) fn check_read(&mut self, at: NodeId, began: Time) {
-        let node = self.node_at(at).expect("it has answered");
-        let cluster = self.cluster_at(at);
-        let leader = node.leader().and_then(|id| self.linked_socket(at, id)).map_or(at, |link| self.ends(link).1);
+    /// Checks that the node that has replied to a read holds every write that was acknowledged before the read `began`.
+    pub(super) fn check_read(&mut self, machine_id: NodeId, began: Time) {
+        let node = self.node_at(machine_id).expect("it has answered");
+        let cluster = self.cluster_at(machine_id);
+        let leader = node
+            .leader()
+            .and_then(|id| self.linked_socket(machine_id, id))
+            .map_or(machine_id, |link| self.socket_machines(link).1);
         let store = node.service().store().expect("a fleet runs the store");
         let has_copy = self.has_copy(cluster);
-        let is_due = |it: &&Write| {
-            it.cluster == cluster && it.at < began && (!has_copy || it.process == (leader, self.incarnation_of(leader)))
+        let must_be_visible = |write: &&Write| {
+            write.cluster == cluster
+                && write.at < began
+                && (!has_copy || write.process == (leader, self.incarnation_of(leader)))
         };
-        let mut writes = self.fleet.truth.writes.iter().filter(is_due);
-        let keys = writes.clone().map(|it| it.key.as_bytes());
-        let has_all =
-            keys.chain(self.past(at).inherited.0.iter().map(Vec::as_slice)).all(|key| store.get(key).is_some());
-        self.driver(at).observed.served_at = writes.next_back().map_or(Time::ZERO, |it| it.at);
-        self.demand(Oracle::Lifecycle, has_all, || format!("{at} answers a read without an acknowledged write"));
+        let mut writes = self.fleet.truth.writes.iter().filter(must_be_visible);
+        let keys = writes.clone().map(|write| write.key.as_bytes());
+        let has_all = keys
+            .chain(self.directory_history(machine_id).inherited.0.iter().map(Vec::as_slice))
+            .all(|key| store.get(key).is_some());
+        self.driver(machine_id).observed.served_at = writes.next_back().map_or(Time::ZERO, |write| write.at);
+        self.require(Oracle::Lifecycle, has_all, || {
+            format!("{machine_id} answers a read without an acknowledged write")
+        });
     }
 
-    pub(super) fn check_force(&mut self, at: NodeId) {
-        let is_first = self.machine(at).image.command.is_forced && !self.past(at).was_forced;
-        self.demand(Oracle::Lifecycle, is_first, || format!("{at} acts on a flag that was left in place"));
+    /// Checks that a member acts on `--force-new-cluster` only at the first start with that flag.
+    pub(super) fn check_force(&mut self, machine_id: NodeId) {
+        let is_first =
+            self.machine(machine_id).image.command.is_forced && !self.directory_history(machine_id).was_forced;
+        self.require(Oracle::Lifecycle, is_first, || format!("{machine_id} acts on a flag that was left in place"));
     }
 
-    pub(super) fn check_seal(&mut self, at: NodeId) {
-        self.check_objections(at, "takes over");
+    pub(super) fn check_seal(&mut self, machine_id: NodeId) {
+        self.check_objections(machine_id, "takes over");
     }
 
-    /// Returns the past of the new disk.
+    /// Checks that a takeover loses no write of its own disk, and no acknowledged write without a warning. Returns the
+    /// history of the new disk.
     pub(super) fn check_takeover(
         &mut self,
-        at: NodeId,
+        machine_id: NodeId,
         cluster: ClusterId,
         state: &Machine<AnyService>,
         warns: bool,
-    ) -> Past {
+    ) -> DirectoryHistory {
         let keys = keys_of(state.service());
-        let ancestor = (cluster, self.disk_at(at));
-        let mut writes = self.fleet.truth.writes.iter().filter(|it| it.cluster == Some(cluster));
-        let is_told = warns || self.has_copy(Some(cluster)) || writes.all(|it| keys.contains(it.key.as_bytes()));
-        self.demand(Oracle::Lifecycle, is_told, || format!("the takeover of {at} loses a write without a warning"));
-        let keeps_own = self.past(at).held.is_subset(&keys);
-        self.demand(Oracle::Lifecycle, keeps_own, || format!("the takeover of {at} loses a write that its disk held"));
+        let ancestor = (cluster, self.disk_at(machine_id));
+        let mut writes = self.fleet.truth.writes.iter().filter(|write| write.cluster == Some(cluster));
+        let is_loss_accounted_for =
+            warns || self.has_copy(Some(cluster)) || writes.all(|write| keys.contains(write.key.as_bytes()));
+        self.require(Oracle::Lifecycle, is_loss_accounted_for, || {
+            format!("the takeover of {machine_id} loses a write without a warning")
+        });
+        let keeps_own_writes = self.directory_history(machine_id).held_keys.is_subset(&keys);
+        self.require(Oracle::Lifecycle, keeps_own_writes, || {
+            format!("the takeover of {machine_id} loses a write that its disk held")
+        });
         self.fleet.truth.takeovers.push(ancestor);
-        Past { ancestors: [&self.past(at).ancestors[..], &[ancestor]].concat(), ..self.past_of_state(Some(state)) }
+        DirectoryHistory {
+            ancestors: [&self.directory_history(machine_id).ancestors[..], &[ancestor]].concat(),
+            ..self.initial_directory_history(Some(state))
+        }
     }
 
-    pub(super) fn check_quarantine(&mut self, at: NodeId, reason: &Quarantine) {
+    pub(super) fn check_quarantine(&mut self, machine_id: NodeId, reason: &Quarantine) {
         self.outcome.coverage.record_variant(reason);
-        self.directory(at).past.is_retired |= reason.mark().is_some();
-        let cluster = self.cluster_at(at);
+        self.directory(machine_id).history.is_retired |= reason.mark().is_some();
+        let cluster = self.cluster_at(machine_id);
         let (oracle, has_cause) = match reason {
-            Quarantine::OldCopy => (Oracle::Copies, self.fleet.truth.copied_disks.contains(&self.disk_at(at))),
+            Quarantine::OldCopy => (Oracle::Copies, self.fleet.truth.copied_disks.contains(&self.disk_at(machine_id))),
             Quarantine::Forked => (Oracle::Copies, self.has_copy(cluster)),
             Quarantine::ClusterConflict(other) => {
-                let has_token = other.ancestry.token.as_ref().is_none_or(|token| Some(token) == self.token_at(at));
-                (Oracle::Lifecycle, self.past(at).began_empty && other.cluster != cluster && has_token)
+                let has_token =
+                    other.ancestry.token.as_ref().is_none_or(|token| Some(token) == self.token_at(machine_id));
+                (
+                    Oracle::Lifecycle,
+                    self.directory_history(machine_id).began_empty && other.cluster != cluster && has_token,
+                )
             }
-            Quarantine::TakenOver(_) => {
-                (Oracle::Lifecycle, self.fleet.truth.takeovers.iter().any(|(of, _)| Some(*of) == cluster))
-            }
+            Quarantine::TakenOver(_) => (
+                Oracle::Lifecycle,
+                self.fleet.truth.takeovers.iter().any(|(old_cluster, _)| Some(*old_cluster) == cluster),
+            ),
         };
-        self.demand(oracle, has_cause, || format!("{at} is in quarantine without a cause: {reason}"));
+        self.require(oracle, has_cause, || format!("{machine_id} is in quarantine without a cause: {reason}"));
     }
 
-    pub(super) fn check_opened(&mut self, at: NodeId) {
-        self.record_disk(at);
-        if self.past(at).is_retired {
-            self.demand(Oracle::Copies, self.active_node(at).is_none(), || format!("{at} runs on a retired disk"));
+    pub(super) fn check_opened(&mut self, machine_id: NodeId) {
+        self.record_disk(machine_id);
+        if self.directory_history(machine_id).is_retired {
+            self.require(Oracle::Copies, self.active_node(machine_id).is_none(), || {
+                format!("{machine_id} runs on a retired disk")
+            });
         }
-        if self.active_node(at).is_some() {
-            self.check_objections(at, "goes on");
+        if self.active_node(machine_id).is_some() {
+            self.check_objections(machine_id, "goes on");
         }
     }
 
-    pub(super) fn check_stop(&mut self, at: NodeId, fault: &Fault) {
+    pub(super) fn check_stop(&mut self, machine_id: NodeId, fault: &Fault) {
         self.outcome.coverage.record_variant(fault);
         let has_cause = match fault {
             Fault::Removed { .. } => true,
-            Fault::Superseded { .. } => self.fleet.truth.copied_disks.contains(&self.disk_at(at)),
+            Fault::Superseded { .. } => self.fleet.truth.copied_disks.contains(&self.disk_at(machine_id)),
             _ => false,
         };
-        self.demand(Oracle::Health, has_cause, || format!("{at} stops itself without a cause: {fault}"));
+        self.require(Oracle::Health, has_cause, || format!("{machine_id} stops itself without a cause: {fault}"));
     }
 
-    pub(super) fn check_silence(&mut self, at: NodeId, outputs: &[Output]) {
+    pub(super) fn check_silence(&mut self, machine_id: NodeId, outputs: &[Output]) {
         let is_silent = outputs.iter().all(|output| match output {
             Output::Reply { response, .. } => matches!(response, ClientResponse::Rejected { .. }),
             other => !matches!(other, Output::Send { .. } | Output::Newcomer { .. }),
         });
-        self.demand(Oracle::Lifecycle, is_silent, || format!("{at} sends or serves in quarantine"));
+        self.require(Oracle::Lifecycle, is_silent, || format!("{machine_id} sends or serves in quarantine"));
     }
 
+    /// Checks that the link on socket `old`, which is about to be replaced by socket `new`, no longer works.
     pub(super) fn check_replaced_link(&mut self, old: usize, new: usize) {
-        let (at, incumbent) = self.ends(old);
-        let caller = self.ends(new).1;
-        let (Some(node), Some(other)) = (self.node_at(at), self.node_at(incumbent)) else { return };
+        let (machine_id, incumbent) = self.socket_machines(old);
+        let caller = self.socket_machines(new).1;
+        let (Some(node), Some(other)) = (self.node_at(machine_id), self.node_at(incumbent)) else { return };
         let works = caller != incumbent
             && self.linked_socket(incumbent, node.id()) == Some(old ^ 1)
             && !self.fleet.sockets[old].was_broken
             && node.status().reachable.contains(&other.id())
             && other.is_linked(node.id());
         self.outcome.coverage.insert(CoveragePoint::LinkReplaced);
-        self.demand(Oracle::Lifecycle, !works, || {
-            format!("{at} closes its working link to {incumbent} when {caller} calls")
+        self.require(Oracle::Lifecycle, !works, || {
+            format!("{machine_id} closes its working link to {incumbent} when {caller} calls")
         });
     }
 
     /// Called at each tick.
-    pub(super) fn check_machine(&mut self, at: NodeId) {
-        let others = self.machine_names().filter(|other| *other != at && self.are_connected(at, *other));
-        let found: Vec<_> =
-            others.filter_map(|it| Some((it, self.incarnation_of(it), self.objection(at, it)?))).collect();
-        let objections = &mut self.driver(at).observed.objections;
-        *objections = found.into_iter().map(|it| (it, objections.get(&it).unwrap_or(&0) + 1)).collect();
-        let Some(node) = self.active_node(at) else { return };
+    pub(super) fn check_machine(&mut self, machine_id: NodeId) {
+        let others =
+            self.machine_names().filter(|other| *other != machine_id && self.are_connected(machine_id, *other));
+        let current_objections: Vec<_> = others
+            .filter_map(|other| Some((other, self.incarnation_of(other), self.objection(machine_id, other)?)))
+            .collect();
+        let objections = &mut self.driver(machine_id).observed.objections;
+        *objections = current_objections
+            .into_iter()
+            .map(|objection| (objection, objections.get(&objection).unwrap_or(&0) + 1))
+            .collect();
+        let Some(node) = self.active_node(machine_id) else { return };
         let keys = keys_of(node.service());
-        let keeps_all = self.driver(at).observed.keys.is_subset(&keys);
-        self.demand(Oracle::Lifecycle, keeps_all, || format!("{at} drops a write that it has executed"));
-        self.directory(at).past.held = std::mem::replace(&mut self.driver(at).observed.keys, keys);
-        self.check_objections(at, "goes on");
+        let keeps_all = self.driver(machine_id).observed.keys.is_subset(&keys);
+        self.require(Oracle::Lifecycle, keeps_all, || format!("{machine_id} drops a write that it has executed"));
+        self.directory(machine_id).history.held_keys =
+            std::mem::replace(&mut self.driver(machine_id).observed.keys, keys);
+        self.check_objections(machine_id, "goes on");
     }
 
-    fn check_objections(&mut self, at: NodeId, verb: &str) {
-        let objections = &self.driver(at).observed.objections;
-        if let Some((&(other, _, why), _)) = objections.iter().find(|(_, ticks)| **ticks >= DIAL_TICKS) {
-            self.report_violation(Oracle::Lifecycle, format!("{at} {verb}, although {other} is in reach and {why}"));
+    /// Reports a violation if this process has ignored a reason to stop for `DIAL_TICKS` ticks. `action` describes what
+    /// the process does instead.
+    fn check_objections(&mut self, machine_id: NodeId, action: &str) {
+        let objections = &self.driver(machine_id).observed.objections;
+        if let Some((&(other, _, reason), _)) = objections.iter().find(|(_, ticks)| **ticks >= DIAL_TICKS) {
+            self.report_violation(
+                Oracle::Lifecycle,
+                format!("{machine_id} {action}, although {other} is in reach and {reason}"),
+            );
         }
     }
 
-    /// The voter that the node of `from` knows at the address `to`, if nothing keeps it from dialing there.
+    /// The disk of the voter that the node on machine `from` expects at the address `to`, if nothing prevents the node
+    /// from dialing that address.
     fn dialed_voter(&self, from: NodeId, to: NodeId) -> Option<DataDirectoryId> {
         let node = self.active_node(from)?;
         let driver = self.machine(from).driver.as_ref()?;
-        let (id, _) = driver.peers.iter().find(|(id, (at, _))| *at == to && !driver.links.contains_key(id))?;
-        let voter = node.membership().voters.remove(id).filter(|it| machine_at(&it.addresses) == Some(to))?;
+        let (id, _) =
+            driver.peers.iter().find(|(id, (machine_id, _))| *machine_id == to && !driver.links.contains_key(id))?;
+        let voter = node.membership().voters.remove(id).filter(|entry| machine_at(&entry.addresses) == Some(to))?;
         (!self.has_broken_socket(from, to)).then_some(voter.nonce)
     }
 
     fn has_broken_socket(&self, from: NodeId, to: NodeId) -> bool {
-        self.sockets_of(from).iter().any(|it| self.ends(*it).1 == to && self.fleet.sockets[*it].broken_since.is_some())
+        self.sockets_of(from)
+            .iter()
+            .any(|socket| self.socket_machines(*socket).1 == to && self.fleet.sockets[*socket].broken_since.is_some())
     }
 
-    fn objection(&self, at: NodeId, other: NodeId) -> Option<&'static str> {
-        let stage_at = |at| self.machine(at).driver.as_ref().map(|driver| &driver.start.stage);
-        if let Stage::Requesting(survivor) = stage_at(at)? {
-            let is_asked = survivor.peers().values().any(|it| *it == other.to_string());
+    /// The reason why the process on `other` obliges this process to stop or to reject a takeover, if there is one.
+    fn objection(&self, machine_id: NodeId, other: NodeId) -> Option<&'static str> {
+        let stage_at = |machine_id| self.machine(machine_id).driver.as_ref().map(|driver| &driver.start.stage);
+        if let Stage::Requesting(survivor) = stage_at(machine_id)? {
+            let is_queried = survivor.peers().values().any(|address| *address == other.to_string());
             let cluster = match stage_at(other)? {
                 Stage::Requesting(rival) => rival.handshake.cluster,
                 _ => self.processes[usize::from(other.0)].leading.and(self.cluster_at(other)),
             };
-            let objects = is_asked && cluster == survivor.handshake.cluster && !self.has_broken_socket(at, other);
+            let objects =
+                is_queried && cluster == survivor.handshake.cluster && !self.has_broken_socket(machine_id, other);
             return objects.then_some("leads or takes over");
         }
-        let own = self.cluster_at(at);
-        let theirs = self.node_at(other)?.status();
-        let metadata = self.machine(at).image.directory.metadata.as_ref()?;
-        if [None, own, metadata.dismissed].contains(&theirs.cluster) || metadata.quarantine.is_some() {
+        let own_cluster = self.cluster_at(machine_id);
+        let other_status = self.node_at(other)?.status();
+        let metadata = self.machine(machine_id).image.directory.metadata.as_ref()?;
+        if [None, own_cluster, metadata.dismissed].contains(&other_status.cluster) || metadata.quarantine.is_some() {
             return None;
         }
-        if own.zip(self.dialed_voter(at, other)).is_some_and(|it| self.past(other).ancestors.contains(&it)) {
+        if own_cluster
+            .zip(self.dialed_voter(machine_id, other))
+            .is_some_and(|ancestor| self.directory_history(other).ancestors.contains(&ancestor))
+        {
             return Some("has taken its cluster over");
         }
-        let is_founder = match self.node_at(at) {
-            Some(node) => own.is_none() || node.epoch().0 == 0 && node.configuration().members().len() == 1,
+        let is_newly_bootstrapped = match self.node_at(machine_id) {
+            Some(node) => own_cluster.is_none() || node.epoch().0 == 0 && node.configuration().members().len() == 1,
             None => true,
         };
-        let replaces = self.past(at).began_empty
-            && is_founder
-            && self.machine(at).image.address == at
-            && self.token_at(at) == self.token_at(other)
-            && theirs.view > View::ZERO
-            && self.dialed_voter(other, at).is_some_and(|voter| voter != self.disk_at(at));
+        let replaces = self.directory_history(machine_id).began_empty
+            && is_newly_bootstrapped
+            && self.machine(machine_id).image.address == machine_id
+            && self.token_at(machine_id) == self.token_at(other)
+            && other_status.view > View::ZERO
+            && self.dialed_voter(other, machine_id).is_some_and(|voter| voter != self.disk_at(machine_id));
         replaces.then_some("belongs to the cluster that this empty disk replaces")
     }
 }

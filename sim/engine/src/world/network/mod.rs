@@ -4,7 +4,8 @@
 //! decision is derived from the message's link, kind, view and index, and from the number of equal messages before it.
 //! So removing one message does not affect the others. Messages on one link arrive in the order sent, as on a stream,
 //! except those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died
-//! since, and it reaches whichever incarnation of the receiver is running. Only a `Hello` ends with its connection.
+//! since, and it reaches whichever incarnation of the receiver is running. Only a `Hello` is dropped when its
+//! connection closes.
 //!
 //! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.
@@ -33,8 +34,8 @@ const ATTEMPT_COUNTERS: usize = 1 << 12;
 #[derive(Clone, Copy, Debug)]
 pub struct MessageKey {
     /// The message's kind, view and index.
-    pub subject: MessageFields,
-    /// Distinguishes messages with equal subjects, for example by a heartbeat's round or a request's number.
+    pub fields: MessageFields,
+    /// Distinguishes messages whose other fields are equal, for example by a heartbeat's round or a request's number.
     pub number: u64,
 }
 
@@ -42,15 +43,15 @@ pub struct MessageKey {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Arrivals {
     times: [Option<Time>; 3],
-    /// Set if the frame arrives damaged. The value holds random bits that select the damage.
-    pub damage: Option<u64>,
+    /// Set if the frame arrives corrupted. The value holds random bits that select the corruption.
+    pub corruption: Option<u64>,
     /// Whether the message was dropped because its link was full.
     pub full: bool,
 }
 
 impl Arrivals {
     /// The result for a message that overflows its link's queue.
-    pub const FULL: Self = Self { times: [None; 3], damage: None, full: true };
+    pub const FULL: Self = Self { times: [None; 3], corruption: None, full: true };
 
     /// The arrival times, in no particular order.
     pub fn iter(self) -> impl Iterator<Item = Time> {
@@ -82,7 +83,7 @@ struct Link {
     lossy_blocks: u16,
     /// The number of active blocks that delay this link's messages.
     clogs: u16,
-    /// Additional delay because the ends are in different zones. It is no fault, and never heals.
+    /// Additional delay because the endpoints are in different zones. It is not a fault, so healing does not remove it.
     distance: Nanos,
     /// Additional delay because other links have priority.
     priority_delay: Nanos,
@@ -154,8 +155,8 @@ impl Network {
         self.client_settings = scenario.client_network.clone();
         self.links.clear();
         self.links.resize(usize::from(self.endpoint_count) * usize::from(self.endpoint_count), Link::default());
-        let ends = || scenario.sites.zones.values().flatten().copied();
-        for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
+        let endpoints = || scenario.sites.zones.values().flatten().copied();
+        for (from, to) in endpoints().flat_map(|from| endpoints().map(move |to| (from, to))) {
             let position = self.position(self.endpoint_number(from), self.endpoint_number(to));
             self.links[position].distance = scenario.sites.distance(from, to);
         }
@@ -171,8 +172,8 @@ impl Network {
             if let Override::Message { from, to, kind, view, index, nth, effect } = directive {
                 self.rules.push(OverrideRule {
                     position,
-                    from: from.map(|end| self.endpoint_number(end)),
-                    to: to.map(|end| self.endpoint_number(end)),
+                    from: from.map(|endpoint| self.endpoint_number(endpoint)),
+                    to: to.map(|endpoint| self.endpoint_number(endpoint)),
                     kind: *kind,
                     view: *view,
                     index: index.map(Index),
@@ -185,8 +186,8 @@ impl Network {
     }
 
     /// The number by which the network knows an endpoint.
-    pub fn endpoint_number(&self, end: Endpoint) -> u8 {
-        match end {
+    pub fn endpoint_number(&self, endpoint: Endpoint) -> u8 {
+        match endpoint {
             Endpoint::Node(node) => node.0,
             Endpoint::Client(client) => self.nodes + client,
         }
@@ -203,7 +204,7 @@ impl Network {
         used: &mut [bool],
     ) -> Arrivals {
         let position = self.position(from, to);
-        let effect = self.override_effect(from, to, key.subject, used);
+        let effect = self.override_effect(from, to, key.fields, used);
         let link = self.links[position];
         if link.lossy_blocks > 0 && !link.is_healed {
             counters.count(Counter::MessagesCutOff);
@@ -260,10 +261,12 @@ impl Network {
                 let position = self.position(from, to);
                 self.links[position].priority_delay = match self.order {
                     Order::Independent => Nanos::ZERO,
-                    Order::SlowLink { from: sender, to: receiver, by } if (sender.0, receiver.0) == (from, to) => by,
+                    Order::SlowLink { from: sender, to: receiver, delay } if (sender.0, receiver.0) == (from, to) => {
+                        delay
+                    }
                     Order::SlowLink { .. } => Nanos::ZERO,
-                    Order::Priorities { by, step } => {
-                        let receiver_key = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
+                    Order::Priorities { ranked_by, step } => {
+                        let receiver_key = if ranked_by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
                         let rng_key = [u64::from(from), receiver_key, self.rankings];
                         step.times(self.choose.between(0, RANKS - 1, Stream::Priority, &rng_key))
                     }
@@ -274,8 +277,8 @@ impl Network {
 
     /// The links that currently have an additional delay, with that delay.
     pub fn priority_delays(&self) -> impl Iterator<Item = ((u8, u8), Nanos)> {
-        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Nanos::ZERO);
-        delayed.map(|(position, link)| (self.link(position as u16), link.priority_delay))
+        let delayed_links = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Nanos::ZERO);
+        delayed_links.map(|(position, link)| (self.link(position as u16), link.priority_delay))
     }
 
     /// Begins to block links, given as pairs of sender and receiver. If `is_clog` is true, the block delays messages
@@ -341,8 +344,8 @@ impl Network {
     }
 
     /// Delays every message from and to a node by this much.
-    pub fn slow_down(&mut self, node: NodeId, by: Nanos) {
-        self.slowdowns[usize::from(node.0)] = by;
+    pub fn slow_down(&mut self, node: NodeId, delay: Nanos) {
+        self.slowdowns[usize::from(node.0)] = delay;
     }
 
     /// Permanently heals the links among `nodes` and the links of all clients.
@@ -377,14 +380,14 @@ impl Network {
     }
 
     /// The effect of the first override that matches the message, if any.
-    fn override_effect(&mut self, from: u8, to: u8, subject: MessageFields, used: &mut [bool]) -> Option<Delivery> {
+    fn override_effect(&mut self, from: u8, to: u8, fields: MessageFields, used: &mut [bool]) -> Option<Delivery> {
         let mut effect = None;
         for rule in &mut self.rules {
-            let matches = rule.from.is_none_or(|end| end == from)
-                && rule.to.is_none_or(|end| end == to)
-                && rule.kind.is_none_or(|kind| kind == subject.kind)
-                && (rule.view.is_none() || rule.view == subject.view)
-                && (rule.index.is_none() || rule.index == subject.index);
+            let matches = rule.from.is_none_or(|endpoint| endpoint == from)
+                && rule.to.is_none_or(|endpoint| endpoint == to)
+                && rule.kind.is_none_or(|kind| kind == fields.kind)
+                && (rule.view.is_none() || rule.view == fields.view)
+                && (rule.index.is_none() || rule.index == fields.index);
             if matches {
                 rule.match_count += 1;
                 if effect.is_none() && rule.nth.is_none_or(|nth| nth == rule.match_count) {
@@ -398,9 +401,9 @@ impl Network {
 
     /// A hash of everything that a random decision about this message depends on.
     fn decision_key(&mut self, link: usize, key: MessageKey) -> u64 {
-        let view = key.subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
-        let index = key.subject.index.map_or(0, |index| index.0);
-        let hash = self.choose.u64(Stream::Order, &[link as u64, key.subject.kind as u64, view, index, key.number]);
+        let view = key.fields.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
+        let index = key.fields.index.map_or(0, |index| index.0);
+        let hash = self.choose.u64(Stream::Order, &[link as u64, key.fields.kind as u64, view, index, key.number]);
         let attempt = &mut self.attempts[hash as usize % ATTEMPT_COUNTERS];
         *attempt = attempt.wrapping_add(1);
         hash.wrapping_add(u64::from(*attempt))
@@ -451,7 +454,7 @@ impl Network {
         if late_delay.is_some() {
             counters.count(Counter::MessagesLate);
         }
-        arrivals.damage =
+        arrivals.corruption =
             chance(settings.damage, Stream::Corruption).then(|| choose.u64(Stream::Corruption, &[key, 1]));
         if is_stream {
             first_arrival = link.last_arrival.max(first_arrival + late_delay.unwrap_or(Nanos::ZERO));
@@ -464,7 +467,7 @@ impl Network {
             self.links[position].last_arrival = first_arrival;
         }
         arrivals.times[0] = Some(first_arrival);
-        if arrivals.damage.is_some() {
+        if arrivals.corruption.is_some() {
             return arrivals;
         }
         if let Some(Delivery::Duplicate(after)) = effect {
@@ -479,8 +482,8 @@ impl Network {
         arrivals
     }
 
-    pub fn slowdown_of(&self, end: u8) -> Nanos {
-        self.slowdowns.get(usize::from(end)).copied().unwrap_or(Nanos::ZERO)
+    pub fn slowdown_of(&self, endpoint: u8) -> Nanos {
+        self.slowdowns.get(usize::from(endpoint)).copied().unwrap_or(Nanos::ZERO)
     }
 }
 

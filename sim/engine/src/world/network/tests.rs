@@ -17,7 +17,7 @@ fn network(scenario: &Scenario) -> Network {
 
 fn accept(index: u64) -> MessageKey {
     let view = Some(View { round: 1, node: NodeId(0) });
-    MessageKey { subject: MessageFields { kind: MessageKind::Accept, view, index: Some(Index(index)) }, number: 0 }
+    MessageKey { fields: MessageFields { kind: MessageKind::Accept, view, index: Some(Index(index)) }, number: 0 }
 }
 
 fn send(network: &mut Network, now: u64, link: (u8, u8), index: u64) -> Vec<Time> {
@@ -30,15 +30,15 @@ fn delivery_is_independent_of_other_messages() {
     scenario.network.drop = 300_000;
     scenario.network.duplicate = 300_000;
     scenario.network.reorder = 1_000_000;
-    let mut one = network(&scenario);
-    let mut two = network(&scenario);
-    let all: Vec<_> = (0..50).map(|index| send(&mut one, 0, (0, 1), index)).collect();
+    let mut first = network(&scenario);
+    let mut second = network(&scenario);
+    let all: Vec<_> = (0..50).map(|index| send(&mut first, 0, (0, 1), index)).collect();
     for index in (0..50).step_by(2) {
-        send(&mut two, 0, (2, 1), index);
-        assert_eq!(send(&mut two, 0, (0, 1), index), all[index as usize], "message {index}");
+        send(&mut second, 0, (2, 1), index);
+        assert_eq!(send(&mut second, 0, (0, 1), index), all[index as usize], "message {index}");
     }
     assert!(all.iter().any(Vec::is_empty) && all.iter().any(|times| times.len() == 2));
-    let again: Vec<_> = (0..50).map(|index| send(&mut one, 0, (0, 1), index)).collect();
+    let again: Vec<_> = (0..50).map(|index| send(&mut first, 0, (0, 1), index)).collect();
     assert_ne!(all, again, "the random decisions are made anew for a resent message");
 }
 
@@ -107,17 +107,17 @@ fn low_priority_links_are_delayed_and_priorities_change() {
             .map(|link| send(&mut network, 0, link, 1)[0].0 / 1_000_000)
     };
     let step = Nanos::millis(100);
-    scenario.order = Order::Priorities { by: RankedBy::Links, step };
+    scenario.order = Order::Priorities { ranked_by: RankedBy::Links, step };
     let first = delays(&scenario, 1);
     assert!(first[..6].iter().all(|delay| delay % 100 == 1 && *delay <= 301), "{first:?}");
     assert!(first[..6].iter().any(|delay| *delay > 1) && first[6] < 10, "{first:?}: client links get no extra delay");
     assert_ne!(first, delays(&scenario, 2));
-    scenario.order = Order::Priorities { by: RankedBy::Nodes, step };
+    scenario.order = Order::Priorities { ranked_by: RankedBy::Nodes, step };
     for rankings in 1..4 {
         let [a, b, c, d, e, f, _] = delays(&scenario, rankings);
         assert_eq!((a, c, e), (b, d, f), "all links of a sender have the same delay");
     }
-    scenario.order = Order::SlowLink { from: NodeId(1), to: NodeId(2), by: step };
+    scenario.order = Order::SlowLink { from: NodeId(1), to: NodeId(2), delay: step };
     assert_eq!(delays(&scenario, 1)[..6], [1, 1, 1, 101, 1, 1]);
 }
 

@@ -1,7 +1,8 @@
-//! Runs what only people write: lines that follow each other, and assertions.
+//! Runs *scripts*: handwritten scenarios whose lines run one after the other, and may have assertions.
 //!
-//! A line that takes time leaves a [`Wait`]. When that is over, the line's assertion is checked, and the next line gets
-//! its turn if it has no condition. Every wait has a deadline, and the safety phase lasts until the last one is over.
+//! A line that takes time adds a [`Wait`]. When the wait is over, the line's assertion is checked, and the next line
+//! runs unless it has a condition of its own. Every wait has a deadline, and the safety phase lasts until the last wait
+//! is over.
 
 use super::{World, client::Origin, trace_event::TraceEvent};
 use crate::{
@@ -19,16 +20,17 @@ use iosdb_checker::history::{self, Outcome};
 use iosdb_core::{Nanos, NodeId, Time};
 use std::{collections::BTreeSet, mem};
 
-/// How long a line without a condition waits for a leader, or the end for a watch, in election timeouts.
+/// A time limit, in election timeouts. It applies when a line without a condition waits for a leader, and when the end
+/// of the run waits for a watch or a final read.
 const ELECTION_TIMEOUTS: u64 = 20;
-/// How long the run goes on after a line, in election timeouts, so that the cluster can react.
+/// How long the run continues after a line, in election timeouts, so that the cluster can react.
 const REACTION_TIMEOUTS: u64 = 4;
-/// The number of keys that are read at the end of an unsafe run.
+/// The maximum number of keys that are read at the end of an unsafe run.
 const FINAL_READS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Script {
-    /// False in every run of a seed.
+    /// Whether a script is running. It is false for every scenario that is generated from a seed.
     pub is_active: bool,
     waits: Vec<Wait>,
     /// The earliest end of the safety phase.
@@ -36,13 +38,14 @@ pub(super) struct Script {
     /// The member that led when a fault last named a role.
     earlier_leader: Option<NodeId>,
     needs_final_reads: bool,
-    /// The members that faults have hit, each with the word that named it.
+    /// The members that faults have hit, each with the role by which the line named it.
     victims: Vec<(Target, NodeId)>,
-    /// The lines whose effect comes later or never, each with its [`World::effects`] when it acted.
+    /// The lines whose effect comes later or never, each with its [`World::effect_count`] at the time when it ran.
     late_effects: Vec<(usize, u64)>,
     /// The lines of the watches whose assertions are checked at the end, each with its client.
     watches: Vec<(usize, u8)>,
-    /// Those that have had their time to catch up. They may get more events while the script waits for another.
+    /// The lines of the watches that have had their time to catch up. They are checked last, because they may get more
+    /// events while the script waits for another watch.
     awaited_watches: Vec<usize>,
 }
 
@@ -54,16 +57,16 @@ struct Wait {
 }
 
 enum Awaited {
-    /// The line is next, and has not acted yet.
-    Turn {
+    /// The line is the next one, and has not run yet.
+    NextLine {
         needs_leader: bool,
     },
     Deadline,
     Leader(Leaders),
     /// The time limit of a watch. Later lines do not wait for it.
     Watch,
-    /// At the end of the run: the watches of this client have all their events. It may first have to find out that its
-    /// member is gone.
+    /// At the end of the run: the watches of this client have received all their events. That can take time, because
+    /// the client may first have to notice that its member is down.
     CaughtUp(u8),
     Operation {
         client: u8,
@@ -73,19 +76,19 @@ enum Awaited {
 }
 
 impl Script {
-    /// Until when a line waits for this operation; zero if none does.
-    pub(super) fn deadline_of(&self, client_id: u8, begun: u32) -> Time {
-        let is_it = |wait: &&Wait| match wait.awaited {
-            Awaited::Operation { client, number, .. } => (client, number) == (client_id, begun),
+    /// The time until which a line waits for this operation; zero if no line does.
+    pub(super) fn deadline_of(&self, client_id: u8, operation_number: u32) -> Time {
+        let awaits_operation = |wait: &&Wait| match wait.awaited {
+            Awaited::Operation { client, number, .. } => (client, number) == (client_id, operation_number),
             _ => false,
         };
-        self.waits.iter().find(is_it).map_or(Time::ZERO, |wait| wait.deadline)
+        self.waits.iter().find(awaits_operation).map_or(Time::ZERO, |wait| wait.deadline)
     }
 
-    pub(super) fn on_operation_ended(&mut self, client_id: u8, ended: u32, observed: &Observed) {
+    pub(super) fn on_operation_ended(&mut self, client_id: u8, operation_number: u32, observed: &Observed) {
         for wait in &mut self.waits {
             if let Awaited::Operation { client, number, outcome } = &mut wait.awaited
-                && (*client, *number) == (client_id, ended)
+                && (*client, *number) == (client_id, operation_number)
             {
                 *outcome = Some(observed.clone());
             }
@@ -107,58 +110,80 @@ impl World {
             needs_final_reads: is_unsafe && self.system_under_test.is_none(),
             ..Script::default()
         };
-        self.give_turn(0);
+        self.queue_next_line(0);
     }
 
-    /// Like [`World::resolve`], but `restart leader` means the member that `crash leader` has hit.
-    pub(super) fn resolve_for(&mut self, action: &Action, target: Target, it: Option<NodeId>) -> Option<NodeId> {
-        let id = self.member_meant(action, target, it)?;
+    /// Resolves the target of an action with [`World::intended_member`], and remembers which member a role referred to.
+    pub(super) fn resolve_for(
+        &mut self,
+        action: &Action,
+        target: Target,
+        triggering_node: Option<NodeId>,
+    ) -> Option<NodeId> {
+        let id = self.intended_member(action, target, triggering_node)?;
         self.script.victims.extend(action.names_role().then_some((target, id)));
         Some(id)
     }
 
-    pub(super) fn member_meant(&self, action: &Action, target: Target, it: Option<NodeId>) -> Option<NodeId> {
-        let is_meant = |(word, id): &&(Target, NodeId)| {
+    /// Like [`World::resolve`], but `restart leader` refers to the member that `crash leader` has hit, and likewise for
+    /// `resume` and `pause`.
+    pub(super) fn intended_member(
+        &self,
+        action: &Action,
+        target: Target,
+        triggering_node: Option<NodeId>,
+    ) -> Option<NodeId> {
+        let is_intended = |(role, id): &&(Target, NodeId)| {
             let process = &self.processes[usize::from(id.0)];
-            *word == target
+            *role == target
                 && match action {
                     Action::Restart(_) => !process.is_running(),
                     Action::Resume(_) => process.paused,
                     _ => false,
                 }
         };
-        let victim = self.script.victims.iter().rfind(is_meant).map(|(_, id)| *id);
-        victim.or_else(|| self.resolve(target, it))
+        let victim = self.script.victims.iter().rfind(is_intended).map(|(_, id)| *id);
+        victim.or_else(|| self.resolve(target, triggering_node))
     }
 
-    /// Why a fault of a script would change nothing, although it can be injected. Seeds draw such faults freely.
-    pub(super) fn why_idle(&self, action: &Action, it: Option<NodeId>) -> Option<&'static str> {
+    /// The reason why a fault of a script would change nothing, although it can be injected. Generated scenarios are
+    /// not checked, because they may contain such faults.
+    pub(super) fn reason_for_idle_fault(
+        &self,
+        action: &Action,
+        triggering_node: Option<NodeId>,
+    ) -> Option<&'static str> {
         if !self.script.is_active || !self.scenario.is_script() {
             return None;
         }
         let is_client = |party: &Party| matches!(party, Party::Named(Endpoint::Client(_)));
-        let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.by > Nanos::ZERO);
+        let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.delay > Nanos::ZERO);
         match action {
             Action::Replace(_) | Action::Members(_) => None,
-            _ if action.fault_duration().is_some_and(|it| it.time == Some(Nanos::ZERO)) => Some("it lasts no time"),
+            _ if action.fault_duration().is_some_and(|duration| duration.time == Some(Nanos::ZERO)) => {
+                Some("it lasts no time")
+            }
             Action::Heal(_) if !self.network.has_blocks() => Some("no link is cut or clogged"),
-            Action::Partition(it) if it.sides.groups.iter().flatten().all(is_client) => {
+            Action::Partition(partition) if partition.sides.groups.iter().flatten().all(is_client) => {
                 Some("clients have no links to each other")
             }
             Action::SlowDown(_) if !self.scenario.plan.iter().any(slows) => Some("it adds no time"),
-            Action::Jump(Jump { by, .. }) | Action::SetDate(SetDate { by, .. }) if by.by == Nanos::ZERO => {
+            Action::Jump(Jump { shift, .. }) | Action::SetDate(SetDate { shift, .. })
+                if shift.distance == Nanos::ZERO =>
+            {
                 Some("it adds no time")
             }
             Action::Skew(skew) => {
-                let process = &self.processes[usize::from(self.resolve(skew.node, it)?.0)];
+                let process = &self.processes[usize::from(self.resolve(skew.node, triggering_node)?.0)];
                 (process.skew == i64::from(skew.ppm.0)).then_some("the clock has this rate already")
             }
             _ => None,
         }
     }
 
-    /// For an action that only asks for something: a number that changes when it happens.
-    fn effects(&self, action: &Action) -> Option<u64> {
+    /// For an action that only requests something, such as a leadership transfer: a count that changes when the request
+    /// takes effect.
+    fn effect_count(&self, action: &Action) -> Option<u64> {
         match action {
             Action::Transfer(_) => Some(self.outcome.counters.get(Counter::Transfers)),
             Action::FailDisk(_) => Some(self.outcome.counters.get(Counter::DiskErrors)),
@@ -171,13 +196,13 @@ impl World {
         let action = &self.scenario.plan[line].action;
         let leader = self.resolve(Target::Leader, None);
         if !matches!(action, Action::Transfer(transfer) if transfer.to == leader) {
-            self.script.late_effects.extend(self.effects(action).map(|count| (line, count)));
+            self.script.late_effects.extend(self.effect_count(action).map(|count| (line, count)));
         }
     }
 
     fn record_missing_effects(&mut self) {
         for (line, before) in mem::take(&mut self.script.late_effects) {
-            if self.effects(&self.scenario.plan[line].action) == Some(before) {
+            if self.effect_count(&self.scenario.plan[line].action) == Some(before) {
                 self.outcome.fired[line] = false;
                 self.outcome.skipped.entry(line).or_insert("it was refused, or had not happened when the run ended");
             }
@@ -188,10 +213,11 @@ impl World {
         self.script.waits.push(Wait { line, deadline: self.now() + limit, awaited });
     }
 
-    fn give_turn(&mut self, line: usize) {
+    /// Makes `line` the next to run, unless it has a condition of its own.
+    fn queue_next_line(&mut self, line: usize) {
         if let Some(next) = self.scenario.plan.get(line).filter(|next| next.condition == Condition::Next) {
             let needs_leader = line == 0 || next.action.names_role();
-            self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::Turn { needs_leader });
+            self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::NextLine { needs_leader });
         }
     }
 
@@ -207,17 +233,18 @@ impl World {
     pub fn time_limit(&self, line: Option<usize>) -> Nanos {
         let Some(line) = line else {
             return self.timeouts(ELECTION_TIMEOUTS)
-                + self.scenario.cluster.lease.map_or(Nanos::ZERO, |it| it.duration);
+                + self.scenario.cluster.lease.map_or(Nanos::ZERO, |lease| lease.duration);
         };
-        let within = self.scenario.plan[line].action.expectation().and_then(|it| it.within);
+        let within = self.scenario.plan[line].action.expectation().and_then(|expectation| expectation.within);
         within.unwrap_or(self.scenario.cluster.client_deadline)
     }
 
-    /// `leader` led just before the line acted.
+    /// Called after a line has run. Starts the wait that the line needs, or moves on to the next line. `leader` is the
+    /// member that led just before the line ran.
     pub(super) fn on_line_performed(&mut self, line: usize, leader: Option<NodeId>) {
         let action = &self.scenario.plan[line].action;
-        if let Some(why) = self.outcome.skipped.get(&line).filter(|_| self.scenario.is_script()) {
-            return self.report_violation(Oracle::Assertion, format!("\"{action}\" has no effect: {why}"));
+        if let Some(reason) = self.outcome.skipped.get(&line).filter(|_| self.scenario.is_script()) {
+            return self.report_violation(Oracle::Assertion, format!("\"{action}\" has no effect: {reason}"));
         }
         if action.names_role() {
             self.script.earlier_leader = leader;
@@ -225,9 +252,11 @@ impl World {
         self.script.ends_at = self.script.ends_at.max(self.now() + action.length() + self.timeouts(REACTION_TIMEOUTS));
         match action {
             Action::Wait(wait) => self.wait(Some(line), wait.time, Awaited::Deadline),
-            Action::ExpectLeader(it) => {
-                self.wait(Some(line), it.leaders.within.unwrap_or(Nanos::ZERO), Awaited::Leader(it.leaders))
-            }
+            Action::ExpectLeader(assertion) => self.wait(
+                Some(line),
+                assertion.leaders.within.unwrap_or(Nanos::ZERO),
+                Awaited::Leader(assertion.leaders),
+            ),
             Action::Client { client, expect: Some(expectation), .. } if action.watch().is_some() => {
                 match expectation.within {
                     Some(limit) => self.wait(Some(line), limit, Awaited::Watch),
@@ -235,18 +264,19 @@ impl World {
                 }
             }
             request if request.client().is_some() => {}
-            _ => self.give_turn(line + 1),
+            _ => self.queue_next_line(line + 1),
         }
     }
 
     /// The entry of the history for an operation, if it has one.
     fn recorded(&self, client: u8, number: u32) -> Option<&history::Operation> {
-        let position = self.records.iter().rposition(|it| (it.client, it.number) == (client, number))?;
+        let position = self.records.iter().rposition(|record| (record.client, record.number) == (client, number))?;
         self.history.operations().get(position)
     }
 
     pub(super) fn on_recorded_operation_ended(&mut self, client: u8, number: u32) {
-        if let Some(observed) = self.recorded(client, number).map(|it| Observed::of_history(&it.outcome)) {
+        if let Some(observed) = self.recorded(client, number).map(|operation| Observed::of_history(&operation.outcome))
+        {
             self.script.on_operation_ended(client, number, &observed);
         }
     }
@@ -260,7 +290,7 @@ impl World {
         }
     }
 
-    /// Called at [`Script::deadline`], after all events of that time. Returns whether the safety phase goes on.
+    /// Called at [`Script::deadline`], after all events of that time. Returns whether the safety phase continues.
     pub(super) fn on_script_deadline(&mut self) -> bool {
         let now = self.now();
         self.script.ends_at = self.script.ends_at.max(now);
@@ -286,12 +316,14 @@ impl World {
         self.script.is_active || self.outcome.violation.is_some()
     }
 
-    /// Without these reads, a lost write could pass unnoticed.
+    /// Heals the cluster and reads the keys of the plan. Without these reads, a lost write could pass unnoticed.
     fn read_planned_keys(&mut self) {
         let keys: BTreeSet<Vec<u8>> = self.scenario.planned_keys().map(<[u8]>::to_vec).collect();
         if !keys.is_empty() {
             self.plan.clear();
-            self.heal_nodes(self.processes.iter().filter(|it| !it.is_spare).map(|it| it.id).collect());
+            self.heal_nodes(
+                self.processes.iter().filter(|process| !process.is_spare).map(|process| process.id).collect(),
+            );
             self.resume_client(0);
         }
         for key in keys.into_iter().take(FINAL_READS_MAX) {
@@ -303,7 +335,7 @@ impl World {
     fn has_happened(&self, awaited: &Awaited) -> bool {
         let leader = self.resolve(Target::Leader, None);
         match awaited {
-            Awaited::Turn { needs_leader } => !needs_leader || leader.is_some(),
+            Awaited::NextLine { needs_leader } => !needs_leader || leader.is_some(),
             Awaited::Deadline | Awaited::Watch => false,
             Awaited::CaughtUp(client) => {
                 !self.workloads.iter().any(|workload| workload.has_lagging_watch(self, *client))
@@ -327,7 +359,7 @@ impl World {
         };
         let action = self.scenario.plan[line].action.clone();
         match (&awaited, action.expectation()) {
-            (Awaited::Turn { .. }, _) => return self.run_plan_line(line, None),
+            (Awaited::NextLine { .. }, _) => return self.run_plan_line(line, None),
             (Awaited::Watch, _) => return self.conclude_watch(line),
             (Awaited::CaughtUp(_), _) => return self.script.awaited_watches.push(line),
             (Awaited::Leader(_), _) => {
@@ -344,13 +376,13 @@ impl World {
             }
             _ => {}
         }
-        self.give_turn(line + 1);
+        self.queue_next_line(line + 1);
     }
 
     fn conclude_watch(&mut self, line: usize) {
         let action = self.scenario.plan[line].action.clone();
         let observed = self.workloads.iter().find_map(|workload| workload.watched(self, line));
-        let holds = action.expectation().is_none_or(|it| it.result.holds(observed.as_ref()));
+        let holds = action.expectation().is_none_or(|expectation| expectation.result.holds(observed.as_ref()));
         let fact = match observed {
             None => "the watch has not begun".into(),
             Some(Observed { text, .. }) if text.is_empty() => "the watch has printed nothing".into(),
@@ -359,6 +391,7 @@ impl World {
         self.conclude(&action, holds, &fact);
     }
 
+    /// Reports the result of an assertion. `fact` describes what was observed.
     fn conclude(&mut self, assertion: &Action, holds: bool, fact: &str) {
         self.outcome.checks.count(Oracle::Assertion);
         match holds {
@@ -367,15 +400,17 @@ impl World {
         }
     }
 
-    /// The last acknowledged write before a read of its key, if it justifies the expectation. A violation names it, so
-    /// shrinking keeps it. Otherwise every lost write would shrink to a read of a key that nobody has written.
+    /// The last write to a key that was acknowledged before a read of that key began, if that write justifies the
+    /// expectation. The violation names the write, so that shrinking keeps it. Otherwise every lost write would shrink
+    /// to a read of a key that nobody has written.
     fn missed_write(&self, client: u8, number: u32, expected: &Expected) -> Option<StoreCommand> {
         let read = self.recorded(client, number)?;
         let history::StoreCommand::Get { key } = read.request.last()? else { return None };
-        let mut earlier = self.history.operations().iter().rev().filter(|it| it.deadline() < read.began.event);
+        let mut earlier =
+            self.history.operations().iter().rev().filter(|operation| operation.deadline() < read.began.event);
         let (write, _) = earlier.find_map(|operation| {
             let Outcome::Done { answers, .. } = &operation.outcome else { return None };
-            operation.request.iter().zip(answers).find(|(verb, answer)| verb.key() == Some(key) && answer.changed())
+            operation.request.iter().zip(answers).find(|(command, reply)| command.key() == Some(key) && reply.changed())
         })?;
         match (write, expected) {
             (

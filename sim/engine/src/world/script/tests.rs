@@ -1,4 +1,4 @@
-//! Tests of scripts, as people write them.
+//! Tests of handwritten scenarios with assertions.
 
 use crate::{Oracle, world::run};
 
@@ -80,6 +80,6 @@ fn expectations_see_nested_conditions_late_events_and_failed_openings() {
         ),
     ] {
         let violation = run(&lines.parse().unwrap()).violation;
-        assert_eq!(violation.map(|it| it.oracle.name()), (!holds).then_some("assertion"), "{lines}");
+        assert_eq!(violation.map(|violation| violation.oracle.name()), (!holds).then_some("assertion"), "{lines}");
     }
 }

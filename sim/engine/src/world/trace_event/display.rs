@@ -91,7 +91,7 @@ impl TraceEvent {
                 write!(f, "{from} sends {to} {message_id} {}", with_short_indexes(text))
             }
             TraceEvent::Duplicated { message_id, copies } => write!(f, "{message_id} will arrive {copies} times"),
-            TraceEvent::Lost { message_id, why } => write!(f, "{message_id} is lost: {why}"),
+            TraceEvent::Lost { message_id, why: loss } => write!(f, "{message_id} is lost: {loss}"),
             TraceEvent::HeldByPause { message_id } => write!(f, "{message_id} waits for its paused receiver"),
             TraceEvent::HeldByClog { message_id } => write!(f, "{message_id} waits on its clogged link"),
             TraceEvent::Delivered { message_id } => write!(f, "{message_id} arrives"),
@@ -102,7 +102,7 @@ impl TraceEvent {
     fn write_member(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
-            TraceEvent::StartRejected { node, why } => write!(f, "{node} refuses to start: {why}"),
+            TraceEvent::StartRejected { node, why: reason } => write!(f, "{node} refuses to start: {reason}"),
             TraceEvent::Crashed { node, lost_power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, lost_power: false } => write!(f, "{node} crashes, its machine does not"),
             TraceEvent::PowerLost { node, crash_corruption: CrashCorruption { lost, kept, torn, .. } } => {
@@ -112,8 +112,8 @@ impl TraceEvent {
             TraceEvent::Stopped { node } => write!(f, "{node} has stopped cleanly"),
             TraceEvent::Paused { endpoint } => write!(f, "{endpoint} pauses"),
             TraceEvent::Resumed { endpoint } => write!(f, "{endpoint} continues"),
-            TraceEvent::Woken { node, turn: true } => write!(f, "{node} ends a loop iteration"),
-            TraceEvent::Woken { node, turn: false } => write!(f, "{node} reaches a deadline"),
+            TraceEvent::Woken { node, is_end_of_iteration: true } => write!(f, "{node} ends a loop iteration"),
+            TraceEvent::Woken { node, is_end_of_iteration: false } => write!(f, "{node} reaches a deadline"),
             TraceEvent::Link { node, peer, up } => {
                 write!(f, "{node} link to {peer} {}", if *up { "up" } else { "down" })
             }
@@ -153,7 +153,7 @@ impl TraceEvent {
     fn write_fault(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::PlanAction { action, .. } => write!(f, "  plan: {action}"),
-            TraceEvent::NoEffect { why, .. } => write!(f, "  plan: that changes nothing: {why}"),
+            TraceEvent::NoEffect { why: reason, .. } => write!(f, "  plan: that changes nothing: {reason}"),
             TraceEvent::Remark(text) => f.write_str(text),
             TraceEvent::CutOff { links, .. } => {
                 f.write_str("cut off:")?;
@@ -168,11 +168,13 @@ impl TraceEvent {
             TraceEvent::ClogEnded { .. } => f.write_str("a clog is over"),
             TraceEvent::PrioritiesChanged { delays } => {
                 f.write_str("delayed links:")?;
-                delays.iter().try_for_each(|((from, to), by)| write!(f, " {from}>{to} by {by}"))
+                delays.iter().try_for_each(|((from, to), delay)| write!(f, " {from}>{to} by {delay}"))
             }
             TraceEvent::Fault { node, text } => write!(f, "{node} {}", short(&text.trace)),
-            TraceEvent::Slowed { node, what, by: Nanos::ZERO } => write!(f, "{node} {} as fast as before", what.word()),
-            TraceEvent::Slowed { node, what, by } => write!(f, "{node} {} slower by {by}", what.word()),
+            TraceEvent::Slowed { node, component, delay: Nanos::ZERO } => {
+                write!(f, "{node} {} as fast as before", component.word())
+            }
+            TraceEvent::Slowed { node, component, delay } => write!(f, "{node} {} slower by {delay}", component.word()),
             TraceEvent::Healed { nodes } => write!(f, "{nodes} heal for good"),
             TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", short(violation)),
             other => unreachable!("{other:?} is not a fault"),
@@ -184,8 +186,8 @@ impl TraceEvent {
             TraceEvent::OperationBegan { client, number, request, .. } => {
                 write!(f, "c{client}.{number} begins: {request}")
             }
-            TraceEvent::OperationEnded { client, number, outcome, why } => {
-                write!(f, "c{client}.{number} ends: {}", Reply(outcome, why.as_deref()))
+            TraceEvent::OperationEnded { client, number, outcome, why: detail } => {
+                write!(f, "c{client}.{number} ends: {}", Reply(outcome, detail.as_deref()))
             }
             TraceEvent::ClientEvent { client, node_event } => write!(f, "    c{client} {}", summarize(node_event)),
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
@@ -199,33 +201,36 @@ impl TraceEvent {
     }
 }
 
-/// Displays the outcome of a client's operation in a few words, with the `why` of its event.
+/// Displays the outcome of a client's operation in a few words. The second field is the text that accompanies the
+/// outcome in [`TraceEvent::OperationEnded`].
 #[derive(Clone, Copy, Debug)]
 pub struct Reply<'a>(pub &'a Outcome, pub Option<&'a str>);
 
 impl fmt::Display for Reply<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = self.1.map(|why| format!(" ({why})")).unwrap_or_default();
-        let (revision, answers) = match self.0 {
-            Outcome::NotDone => return write!(f, "not done{why}"),
-            Outcome::Unknown => return write!(f, "unknown{why}"),
+        let detail = self.1.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let (revision, replies) = match self.0 {
+            Outcome::NotDone => return write!(f, "not done{detail}"),
+            Outcome::Unknown => return write!(f, "unknown{detail}"),
             Outcome::Done { .. } if self.1.is_some() => return f.write_str(self.1.unwrap_or_default()),
-            Outcome::Done { revision, answers } => (revision, answers),
+            Outcome::Done { revision, answers: replies } => (revision, replies),
         };
-        for (position, answer) in answers.iter().enumerate() {
+        for (position, reply) in replies.iter().enumerate() {
             f.write_str(if position == 0 { "" } else { "; " })?;
-            match answer {
+            match reply {
                 CommandReply::Value { value, .. } => write!(f, "{value}")?,
                 CommandReply::Missing => f.write_str("nothing there")?,
                 CommandReply::Omitted => f.write_str("too large")?,
-                CommandReply::Exists { there, .. } => f.write_str(if *there { "there" } else { "nothing there" })?,
+                CommandReply::Exists { there: exists, .. } => {
+                    f.write_str(if *exists { "there" } else { "nothing there" })?
+                }
                 CommandReply::Count(count) => write!(f, "{count}")?,
                 CommandReply::List { pairs, .. } => write!(f, "{} pairs", pairs.len())?,
                 CommandReply::Written { .. } => f.write_str("ok")?,
                 CommandReply::Deleted { found } => f.write_str(if *found { "deleted" } else { "nothing there" })?,
                 CommandReply::Swapped { .. } => f.write_str("swapped")?,
                 CommandReply::NotSwapped { .. } => f.write_str("not as expected")?,
-                CommandReply::Error(why) => write!(f, "refused: {why}")?,
+                CommandReply::Error(error) => write!(f, "refused: {error}")?,
                 CommandReply::Unrecorded => f.write_str("done")?,
             }
         }

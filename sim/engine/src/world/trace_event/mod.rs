@@ -1,9 +1,9 @@
 //! The trace of a run: a stream of typed events in the order in which they happen.
 //!
-//! A trace has two kinds of reader. Programs match on the variants, for example to draw a diagram or to narrate the
-//! run. They follow a message by its [`MessageId`], and a disk operation by its number. People read the
-//! lines that [`TraceEvent`] prints. The trace shows what the nodes believe, and also facts that no node knows, such
-//! as the moment when a batch is chosen.
+//! A trace has two kinds of reader. Code matches on the variants, for example to draw a diagram or to explain the run.
+//! It follows a message by its [`MessageId`], and a disk operation by its number. People read the lines that
+//! [`TraceEvent`] prints. The trace shows what the nodes believe, and also facts that no node knows, such as the time
+//! at which a batch is chosen.
 //!
 //! ```text
 //! Sent ──┬─> Delivered                       once for each copy that arrives,
@@ -68,10 +68,11 @@ pub struct FaultText {
     pub label: &'static str,
     /// The text for a line of the trace. It is printed after the member's name.
     pub trace: String,
-    /// A sentence for the story, which narrates the run in prose.
-    pub story: String,
+    /// A sentence for the explanation, which describes the run in prose.
+    pub explanation: String,
 }
 
+/// The kind of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskWork {
     Create,
@@ -90,7 +91,7 @@ pub enum TraceEvent {
         message_id: MessageId,
         from: Endpoint,
         to: Endpoint,
-        subject: MessageFields,
+        fields: MessageFields,
         text: String,
     },
     /// The network will deliver several copies of the message.
@@ -160,7 +161,7 @@ pub enum TraceEvent {
     Woken {
         node: NodeId,
         /// True if the end of a loop iteration woke the member, false if its deadline did.
-        turn: bool,
+        is_end_of_iteration: bool,
     },
     /// A member learns that its link to a peer works or is broken.
     Link {
@@ -197,7 +198,7 @@ pub enum TraceEvent {
         op: OpId,
         file: FileId,
         work: DiskWork,
-        /// The pieces of information, such as promises and acceptances, that the written bytes contain.
+        /// The facts, such as promises and acceptances, that the written bytes contain.
         facts: Vec<Fact>,
     },
     /// A disk operation succeeded; its writes are durable.
@@ -271,8 +272,8 @@ pub enum TraceEvent {
     /// A member's disk or links are slower by the given time; the time is zero when the slowdown ends.
     Slowed {
         node: NodeId,
-        what: Component,
-        by: Nanos,
+        component: Component,
+        delay: Nanos,
     },
     /// The phase with faults (the safety phase) is over: no more faults are injected into these members. The links
     /// among these members work, and so do the links of all clients.
@@ -284,22 +285,22 @@ pub enum TraceEvent {
     /// A client begins an operation.
     OperationBegan {
         client: u8,
-        /// The operation's number within the client, from 1. Those of recipes and of other workloads than the main one
-        /// are above [`OPERATIONS_MAX`](crate::scenario::check::OPERATIONS_MAX).
+        /// The operation's number within the client, from 1. The numbers of recipes, and of workloads other than the
+        /// main one, are above [`OPERATIONS_MAX`](crate::scenario::check::OPERATIONS_MAX).
         number: u32,
         /// The request as text.
         request: String,
         origin: Origin,
-        /// Whether an answer shows that the cluster works, and a long wait that it does not. That is not so for a
-        /// stale read, or for a call that waits for a lock.
+        /// Whether the operation depends on a quorum, so that a reply shows that the cluster works and a long wait
+        /// shows that it does not. It is false for a stale read, and for a call that waits for a lock.
         needs_quorum: bool,
     },
-    /// An operation has ended, as far as the client knows.
+    /// An operation has completed, as far as the client knows.
     OperationEnded {
         client: u8,
         number: u32,
         outcome: Outcome,
-        /// The reason, if the outcome is not `Done`. The answer, if it is `Done` without `answers`.
+        /// If the outcome is not `Done`, the reason. If it is `Done` but contains no replies, the reply as text.
         why: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.
@@ -321,8 +322,8 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    /// A client obtains, uses or loses a claim: a lock, a leadership or a semaphore permit. The variant also reports
-    /// that a client observes the leader of an election, or uses a stream of etcd's protocol.
+    /// A client obtains, uses or loses a lock, a leadership or a semaphore permit. The variant also reports that a
+    /// client observes the leader of an election, or uses a stream of etcd's protocol.
     LockRequest {
         client: u8,
         /// A word or two for diagrams.
@@ -330,7 +331,7 @@ pub enum TraceEvent {
         /// The rest of a sentence that begins with the client's name.
         text: String,
     },
-    /// A client's process died and a new one replaces it. Its pending operations end as unknown.
+    /// A client's process died and a new one replaces it. The outcome of its pending operations is unknown.
     ClientCrashed {
         client: u8,
     },
@@ -339,7 +340,7 @@ pub enum TraceEvent {
         client: u8,
     },
 
-    /// A sentence of the simulator about the run, such as the result of an assertion.
+    /// A comment of the simulator on the run, such as the result of an assertion.
     Remark(String),
 
     // ---- The end.

@@ -1,4 +1,4 @@
-//! When a member may become a candidate, and a candidate the leader.
+//! Checks when a member may become a candidate, and when a candidate may become the leader.
 
 use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::{Epoch, Leadership};
@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 pub(super) struct Candidacy {
     /// The latest pre-vote, unless the member has promised a view since.
     pre_vote: Option<PreVote>,
-    /// The latest step that needs no pre-vote: the leader of the promised view hands over, or moves to a higher view.
+    /// The time of the latest step in which the member may campaign without a pre-vote: the leader of the promised view
+    /// has transferred leadership to it, or the member is the leader and moves to a higher view.
     exempt_at: Option<Time>,
-    /// For each peer: below which index its promise of the current view has arrived without a gap.
+    /// For each peer: the index below which the parts of its promise for the current view have arrived without a gap.
     covered: BTreeMap<NodeId, Index>,
+    /// The peers whose whole promise has arrived.
     complete: NodeSet,
 }
 
@@ -20,6 +22,7 @@ pub(super) struct Candidacy {
 struct PreVote {
     view: View,
     replied: NodeSet,
+    /// The members that have replied that they have no live leader either.
     missing_leader: NodeSet,
 }
 

@@ -1,4 +1,4 @@
-//! A member honours the lease that it has granted, or may have granted before its start (`lease.rs` of the replica).
+//! Checks that a member honours the leader lease that it has granted, or may have granted before it restarted.
 
 use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::Read;
@@ -6,11 +6,11 @@ use iosdb_core::{NodeEvent, Output, Time, View, message::PeerMessage};
 
 #[derive(Debug)]
 pub(super) struct Grants {
-    /// `None` once the process has entered another epoch.
+    /// When the process started. `None` once it has entered another epoch.
     started_at: Option<Time>,
-    /// The view and the arrival of the latest heartbeat.
+    /// The view and the arrival time of the latest heartbeat.
     heartbeat: Option<(View, Time)>,
-    /// The same for the latest heartbeat that was acknowledged without waiting for the disk.
+    /// The same for the latest heartbeat that was acknowledged without waiting for the disk, which grants a lease.
     granted: Option<(View, Time)>,
 }
 
@@ -54,12 +54,12 @@ impl Grants {
             _ => return Ok(()),
         };
         let Some(lease) = epoch.lease() else { return Ok(()) };
-        // A later leader proves that the lease is over.
+        // The existence of a later leader proves that the lease has expired.
         let granted = self.granted.filter(|(granted, _)| granted.node != view.node && *granted >= process.led_view);
-        for (cause, since) in [("its start", self.started_at), ("a grant", granted.map(|(_, at)| at))] {
-            let Some(passed) = since.map(|since| process.now.since(since)) else { continue };
-            process.require(passed >= lease.duration, Read, || {
-                format!("{action} {view} only {passed} after {cause}; a lease lasts {}", lease.duration)
+        for (cause, since) in [("its start", self.started_at), ("a grant", granted.map(|(_, granted_at)| granted_at))] {
+            let Some(elapsed) = since.map(|since| process.now.since(since)) else { continue };
+            process.require(elapsed >= lease.duration, Read, || {
+                format!("{action} {view} only {elapsed} after {cause}; a lease lasts {}", lease.duration)
             })?;
         }
         Ok(())

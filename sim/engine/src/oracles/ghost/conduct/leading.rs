@@ -1,4 +1,5 @@
-//! What a leader needs to propose, to queue forwarded commands, to confirm reads and to hand over.
+//! Checks the evidence that a leader needs before it proposes, queues forwarded commands, confirms reads or transfers
+//! leadership.
 
 use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
@@ -19,11 +20,11 @@ pub(super) struct Leading {
     rounds: BTreeMap<u64, Time>,
     /// For each follower: when the latest round that it has acknowledged was sent.
     acknowledged: BTreeMap<NodeId, Time>,
-    /// For each request for a read index: its first arrival, and the promise in its latest copy.
+    /// For each request for a read index: when it first arrived, and the promised view in its latest copy.
     index_requests: BTreeMap<(NodeId, Nonce), (Time, View)>,
-    /// The connection and the tag of each request for a handover.
+    /// The connection and the tag of each request for a leadership transfer.
     transfer_requests: BTreeSet<(ConnectionId, u64)>,
-    /// The latest `Forward`, and the view to which it is addressed.
+    /// The sender and nonce of the latest `Forward`, and the view to which it is addressed.
     forward: ((NodeId, Nonce), View),
     queued_forwards: BTreeSet<(NodeId, Nonce)>,
 }
@@ -48,9 +49,9 @@ impl Leading {
     pub(super) fn on_message(&mut self, now: Time, from: NodeId, message: &PeerMessage) {
         match *message {
             PeerMessage::HeartbeatAck { view, number, .. } if view == self.view => {
-                if let Some(&sent) = self.rounds.get(&number) {
+                if let Some(&sent_at) = self.rounds.get(&number) {
                     let latest = self.acknowledged.entry(from).or_default();
-                    *latest = sent.max(*latest);
+                    *latest = sent_at.max(*latest);
                 }
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
@@ -95,7 +96,9 @@ impl Leading {
             NodeEvent::Leading { view, recovered } => {
                 self.view = view;
                 self.stage = Stage::RecoveringUntil(recovered);
-                (self.rounds, self.acknowledged, self.queued_forwards) = Default::default();
+                self.rounds.clear();
+                self.acknowledged.clear();
+                self.queued_forwards.clear();
             }
             NodeEvent::WindowOpened { view, .. } => {
                 let has_recovered = matches!(self.stage, Stage::RecoveringUntil(last) if last <= commit_index);
@@ -104,7 +107,7 @@ impl Leading {
                 })?;
                 self.stage = Stage::Serving;
             }
-            // The last leader of an epoch campaigns in the next one, whoever follows it.
+            // The last leader of an epoch is exempt: it campaigns in the next epoch, whether or not it has followers.
             NodeEvent::SteppedDown { view, why: StepDown::Renewed }
                 if epoch.last.is_none_or(|last| commit_index < last) =>
             {
@@ -116,7 +119,7 @@ impl Leading {
             NodeEvent::SteppedDown { .. } | NodeEvent::Promised { .. } => self.stage = Stage::SteppedDown,
             NodeEvent::Proposed { view, index, .. } => {
                 self.require_leading(process, view, "proposes")?;
-                let limit = commit_index.plus(epoch.draft.window);
+                let limit = commit_index.plus(epoch.spec.window);
                 process.require(index <= limit, Window, || format!("proposes {index}; its window ends at {limit}"))?;
             }
             NodeEvent::Installed { index, .. } if index > commit_index => {
@@ -124,7 +127,8 @@ impl Leading {
                     format!("installs a snapshot of {index} while it leads {}", self.view)
                 })?;
             }
-            // Otherwise a command that is refused as overloaded could still take effect.
+            // A `Forward` must be queued at most once, because otherwise a command that was rejected as overloaded
+            // could still take effect.
             NodeEvent::ForwardQueued { from, .. } => {
                 self.require_leading(process, self.forward.1, "queues forwarded commands")?;
                 let is_new = self.queued_forwards.insert(self.forward.0);
@@ -191,16 +195,17 @@ impl Leading {
 
     /// The leader, and the members that have acknowledged a round that was sent at `time` or later.
     fn followers_since(&self, process: &Process, time: Time) -> NodeSet {
-        let followers = self.acknowledged.iter().filter(|(_, sent)| **sent >= time);
+        let followers = self.acknowledged.iter().filter(|(_, sent_at)| **sent_at >= time);
         followers.map(|(node, _)| *node).chain([process.node]).collect()
     }
 
-    /// Whether a quorum is still bound, even if this clock is as slow as allowed and theirs are as fast.
+    /// Whether a phase 2 quorum is still bound by the lease, even if the leader's clock is as slow as the configuration
+    /// allows and the followers' clocks are as fast.
     fn has_lease(&self, process: &Process, epoch: &EpochRange) -> bool {
         epoch.lease().is_some_and(|lease| {
-            let error = u128::from(lease.clock_error_ppm);
-            let safe = u128::from(lease.duration.0) * (1_000_000 - error) / (1_000_000 + error);
-            epoch.quorums.phase2(self.followers_since(process, process.now - Nanos(safe as u64)))
+            let error_ppm = u128::from(lease.clock_error_ppm);
+            let safe_duration = u128::from(lease.duration.0) * (1_000_000 - error_ppm) / (1_000_000 + error_ppm);
+            epoch.quorums.phase2(self.followers_since(process, process.now - Nanos(safe_duration as u64)))
         })
     }
 }

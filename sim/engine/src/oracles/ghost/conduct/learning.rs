@@ -1,4 +1,4 @@
-//! What a member needs to count a batch as chosen, and to commit it.
+//! Checks the evidence that a member needs before it counts a batch as chosen, and before it commits the batch.
 
 use super::{EpochRange, Process, PropertyViolation};
 use crate::oracle::Oracle::Commit;
@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Learning {
-    /// The proposals that the member knows of, with those who have reported their acceptance.
+    /// The proposals that the member knows of, each with the members that have reported accepting it.
     proposals: BTreeMap<(Index, Digest, View), NodeSet>,
-    /// The batches that the member has counted, or that a peer has called chosen.
+    /// The batches for which the member has counted a quorum, or that a peer has reported as chosen.
     chosen: BTreeSet<(Index, Digest)>,
     /// The highest commit index in the messages of each view.
     advertised: BTreeMap<View, Index>,
@@ -81,7 +81,7 @@ impl Learning {
                     format!("counts {index} of {view} as chosen, but has acceptances only from {acceptors}")
                 })?;
             }
-            // The member's own disk and the promises are checked when it reads them.
+            // Commits that come from the member's own disk or from promises are checked when the member reads those.
             NodeEvent::Committed { how: Learned::Journal | Learned::Recovered, .. } => {}
             NodeEvent::Committed { index, digest, .. } => {
                 let is_covered = |(view, commit_index): (&View, &Index)| {

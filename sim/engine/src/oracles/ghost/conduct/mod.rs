@@ -1,9 +1,10 @@
 //! Checks that a process has *received* what each of its steps requires, by the rules in `core/node/src/paxos/` and
 //! `core/node/src/replica/`.
 //!
-//! The rest of the ghost knows what is true, and a member that acts without evidence is usually right by luck. These
-//! checks know only what the member can know: its disk at the start, its inputs and its own clock. So they fire at the
-//! first step that breaks a rule. Every input counts as evidence, even one that the member may ignore.
+//! The rest of the ghost compares members with the true state of the cluster. That rarely catches a member that acts
+//! without evidence, because such a member is usually right by luck. These checks use only what the member itself can
+//! know: its disk at startup, its inputs and its own clock. So they fire at the first step that breaks a rule. Every
+//! input counts as evidence, even one that the member is allowed to ignore.
 
 mod candidacy;
 mod grants;
@@ -48,7 +49,7 @@ struct Process {
     now: Time,
     promised: View,
     commit_index: Index,
-    /// The highest view of which a message has shown that it has a leader.
+    /// The highest view that is known to have a leader, because a message has shown it.
     led_view: View,
 }
 

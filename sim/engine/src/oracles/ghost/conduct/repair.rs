@@ -1,4 +1,5 @@
-//! A member with an incomplete log admits its loss until it has committed all that it may have lost.
+//! Checks that a member with an incomplete log reports its loss until it has committed every index that it may have
+//! lost.
 
 use super::{EpochRange, Epochs, Process, PropertyViolation};
 use crate::oracle::Oracle::Recovery;
@@ -7,15 +8,16 @@ use iosdb_core::{Incarnation, Index, NodeEvent, Output, journal::Recovered, mess
 #[derive(Debug)]
 pub(super) struct Repair {
     incarnation: Incarnation,
-    /// The bound of the loss that the start has found. Zero after the repair.
+    /// The highest index that may be lost, as found by recovery at startup. Zero after the repair.
     lost_through: Index,
-    /// The lowest commit index that may end the repair: that bound, or one window above a leader's commit index.
+    /// The lowest commit index at which the repair may finish: `lost_through`, or one window above a leader's commit
+    /// index if that is lower.
     target: Index,
 }
 
 impl Repair {
     pub(super) fn new(&Recovered { ref identity, lost_through, .. }: &Recovered) -> Self {
-        // A witness may reveal a loss after the start. Such a loss has no bound.
+        // Evidence from a peer may reveal a loss after startup. Such a loss has no known upper bound.
         let target = if lost_through == Index::ZERO { Index::MAX } else { lost_through };
         Self { incarnation: identity.incarnation, lost_through, target }
     }
@@ -37,7 +39,7 @@ impl Repair {
     }
 
     fn lower_target(&mut self, commit_index: Index, epoch: &EpochRange) {
-        self.target = self.target.min(commit_index.plus(epoch.draft.window));
+        self.target = self.target.min(commit_index.plus(epoch.spec.window));
     }
 
     #[inline]

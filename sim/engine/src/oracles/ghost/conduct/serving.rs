@@ -1,4 +1,5 @@
-//! What a member that does not lead needs to answer a linearizable read, and to call a forwarded write not done.
+//! Checks the evidence that a non-leader needs before it serves a linearizable read, and before it reports that a
+//! forwarded write was not executed.
 
 use super::{EpochRange, Epochs, Process, PropertyViolation};
 use crate::oracle::Oracle::{Once, Read};
@@ -13,28 +14,30 @@ type Nonce = (Incarnation, u64);
 #[derive(Debug, Default)]
 pub(super) struct Serving {
     applied: Index,
-    /// The member's requests for a read index or for high-water marks, in the order of their first sending.
+    /// The member's requests for a read index or for high-water marks, in the order in which they were first sent.
     rounds: Vec<Round>,
-    /// The reads, numbered by their first arrival. `None` stands for a stale one.
+    /// The sequence number of each read, by order of first arrival. `None` stands for a stale read.
     reads: BTreeMap<(ConnectionId, u64), Option<usize>>,
-    /// The number of reads when the member last relied on itself: as a leader, or as a quorum of one.
+    /// How many reads had arrived when the member last confirmed reads by itself, as a leader or as a quorum of one.
     own_reads: usize,
     /// For each write: how many of its attempts no leader can have queued.
     unqueued: BTreeMap<RequestKey, u32>,
-    /// The writes that a leader has reported as proposed. Their execution may refuse them as overloaded.
+    /// The writes that a leader has reported as proposed. They may still be rejected as overloaded when they are
+    /// executed.
     proposed: BTreeSet<RequestKey>,
     /// The commands of each `Forward`. `None` stands for one that is not a write.
     forwarded: BTreeMap<Nonce, Vec<Option<RequestKey>>>,
 }
 
+/// One request for a read index or for high-water marks, and the replies to it.
 #[derive(Debug)]
 struct Round {
-    /// The two kinds of requests are numbered apart. True stands for high-water marks.
+    /// Whether the request is for high-water marks, and its nonce. The two kinds of request have separate nonces.
     id: (bool, Nonce),
-    /// The number of reads that had arrived before it.
+    /// The number of reads that had arrived before the request was sent.
     reads: usize,
-    /// The sender of each answer, its epoch if it is a high-water mark, and the index that a read must wait for.
-    answers: Vec<(NodeId, Option<Epoch>, Index)>,
+    /// For each reply: its sender, its epoch if it is a high-water mark, and the index that a read must wait for.
+    replies: Vec<(NodeId, Option<Epoch>, Index)>,
 }
 
 impl Serving {
@@ -49,7 +52,7 @@ impl Serving {
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: &PeerMessage) {
-        let (id, answer) = match *message {
+        let (id, reply) = match *message {
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => ((false, nonce), (from, None, index)),
             PeerMessage::HighWater { nonce, high, view, .. } => ((true, nonce), (from, Some(view.epoch()), high)),
             PeerMessage::Forwarded { nonce, ref outcome } => {
@@ -65,7 +68,9 @@ impl Serving {
             }
             _ => return,
         };
-        self.rounds.iter_mut().rev().find(|round| round.id == id).into_iter().for_each(|it| it.answers.push(answer));
+        if let Some(round) = self.rounds.iter_mut().rev().find(|round| round.id == id) {
+            round.replies.push(reply);
+        }
     }
 
     #[inline]
@@ -125,20 +130,28 @@ impl Serving {
 
     fn begin_round(&mut self, id: (bool, Nonce)) {
         if self.rounds.iter().rev().find(|round| round.id.0 == id.0).is_none_or(|last| last.id != id) {
-            self.rounds.push(Round { id, reads: self.reads.len(), answers: Vec::new() });
+            self.rounds.push(Round { id, reads: self.reads.len(), replies: Vec::new() });
         }
     }
 
+    /// Uses up one of the attempts in `unqueued`. Returns false if the write has none left.
     fn take_attempt(&mut self, write: RequestKey) -> bool {
-        self.unqueued.get_mut(&write).filter(|attempts| **attempts > 0).map(|attempts| *attempts -= 1).is_some()
+        match self.unqueued.get_mut(&write) {
+            Some(attempts) if *attempts > 0 => {
+                *attempts -= 1;
+                true
+            }
+            _ => false,
+        }
     }
 
-    /// Whether the member has executed the leader's index, or the marks of a phase 1 quorum of one epoch.
+    /// Whether the member has applied the leader's read index, or the high-water marks of a phase 1 quorum of one
+    /// epoch.
     fn confirms(&self, round: &Round, node: NodeId, epochs: &Epochs) -> bool {
-        let reached = || round.answers.iter().filter(|(.., index)| *index <= self.applied);
+        let reached = || round.replies.iter().filter(|(.., index)| *index <= self.applied);
         reached().any(|&(_, epoch, _)| {
             let Some(number) = epoch else { return true };
-            let members = reached().filter(|answer| answer.1 == epoch).map(|answer| answer.0).chain([node]);
+            let members = reached().filter(|reply| reply.1 == epoch).map(|reply| reply.0).chain([node]);
             epochs.range_of(number).is_ok_and(|epoch| epoch.quorums.phase1(members.collect()))
         })
     }

@@ -54,7 +54,8 @@ impl Mapping {
             self.member(node).unannounced.pop_first();
             let arguments = [m, view_value(view), index.0, digest.0];
             if self.is_below_promise(m, view) {
-                // A restart finds old records, and writes some of them again.
+                // A restart finds old records and writes some of them again, so the model may already have this
+                // acceptance.
                 if self.model.holds("accepted", &arguments) {
                     continue;
                 }
@@ -72,12 +73,12 @@ impl Mapping {
 
     pub fn on_restart(&mut self, node: NodeId, recovered: &Recovered) -> Checked {
         let Recovered { identity, base, evicted, entries, .. } = recovered;
-        let before = self.members.remove(&node).filter(|_| !self.replaced.contains(node));
+        let previous = self.members.remove(&node).filter(|_| !self.replaced.contains(node));
         self.replaced.remove(node);
-        let m = before.as_ref().map_or_else(|| self.model.cluster.member(node, identity.nonce), |member| member.id);
+        let m = previous.as_ref().map_or_else(|| self.model.cluster.member(node, identity.nonce), |member| member.id);
         let zero = self.model.cluster.zero();
         let (durable_promise, unannounced) =
-            before.map_or((View::ZERO, BTreeSet::new()), |member| (member.durable_promise, member.unannounced));
+            previous.map_or((View::ZERO, BTreeSet::new()), |member| (member.durable_promise, member.unannounced));
         let member = Member {
             id: m,
             durable_promise,
@@ -146,8 +147,8 @@ impl Mapping {
         Ok(())
     }
 
-    /// Called when the leader of `view` tells its commit index to the current incarnation of `node`, which may be the
-    /// leader itself. If the log of `node` is incomplete, this answer sets the index that its repair must reach.
+    /// Called when the leader of `view` reports its commit index to the current incarnation of `node`, which may be the
+    /// leader itself. If the log of `node` is incomplete, this reply sets the index that its repair must reach.
     pub(super) fn answer_repair(&mut self, node: NodeId, view: View, commit_index: Index) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
         if !self.model.holds("incomplete", &[m]) {

@@ -1,7 +1,8 @@
 //! Maps leader leases to actions of the model.
 //!
-//! No event shows that a grant expires. So it expires as late as possible: when its member makes a promise that the
-//! grant forbids. If the leader relies on the grant after that, its read breaks a guard.
+//! No event shows that a member's grant of a lease expires. So the mapping lets it expire as late as possible: when the
+//! member makes a promise that the grant forbids. If the leader relies on the grant after that, its read breaks a
+//! guard.
 
 use super::{Action, Checked, Mapping, view_value};
 use iosdb_core::{Index, NodeId, NodeSet, View};
@@ -13,7 +14,8 @@ impl Mapping {
         if self.model.cluster.has_leases(view.epoch()) { self.model.step(Action::Grant, &arguments) } else { Ok(()) }
     }
 
-    /// Performs an action by which `m` promises a view.
+    /// Performs an action by which `m` promises a view. If a lease that `m` has granted forbids the action, lets that
+    /// grant expire first.
     pub(super) fn step_after_grant(&mut self, m: Value, action: Action, arguments: &[Value]) -> Checked {
         if self.model.attempt(action, arguments) {
             return Ok(());

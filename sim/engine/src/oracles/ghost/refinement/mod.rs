@@ -5,7 +5,7 @@
 //! - A promise or an acceptance happens when it is durable and the member *announces* it, that is, sends a message
 //!   or reports a trace event that relies on it ([`disk`]).
 //! - Phase 1 is in [`election`], reads in [`reads`] and [`leases`]. This file has phase 2, commits and epochs.
-//! - Some actions have no event, such as a candidate's answer to itself. They happen whenever their guards allow it.
+//! - Some actions have no event, such as a candidate's promise to itself. They happen whenever their guards allow it.
 //!
 //! The model assumes that no disk loses data unnoticed. If a simulated disk does, the rest of the run is not checked.
 //!
@@ -32,10 +32,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The result of a check. The error describes the member's violation.
 pub type Checked = Result<(), String>;
 
-/// The current disk of a node, and the process that runs on it.
+/// The current data directory of a node, and the process that runs on it.
 #[derive(Debug)]
 struct Member {
-    /// The value that identifies this member in the model. A replaced disk counts as a new member.
+    /// The value that identifies this member in the model. A replaced data directory counts as a new member.
     id: Value,
     durable_promise: View,
     /// Acceptances on the disk that the model has not seen yet.
@@ -110,7 +110,8 @@ impl Mapping {
         self.replaced.insert(node);
     }
 
-    /// Ends the check of this run: a disk has returned to an earlier state, or has regained lost records.
+    /// Stops checking this run, because a disk has returned to an earlier state or has regained lost records, which the
+    /// model does not allow.
     pub fn end(&mut self) {
         self.has_ended = true;
         self.outside.insert("runs_ended_early", 1);
@@ -140,7 +141,7 @@ impl Mapping {
             NodeEvent::Chosen { view, index, digest } => {
                 self.model.step(Action::Count, &[m, view_value(view), index.0, digest.0])?;
             }
-            NodeEvent::Committed { index, digest, how } => self.commit(node, index, digest, how)?,
+            NodeEvent::Committed { index, digest, how: source } => self.commit(node, index, digest, source)?,
             NodeEvent::Applied { index, digest, .. } => {
                 // The member's committed prefix in the model already includes this index. The step checks that the
                 // executed batch is the committed one.
@@ -183,8 +184,8 @@ impl Mapping {
             }
             PeerMessage::Transfer { view } | PeerMessage::Released { view } => self.release(view, to),
             PeerMessage::Entries { nonce: (incarnation, _), leading: Some(ref leading), .. } => {
-                let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
-                asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
+                let requester = to.iter().find(|requester| self.member(*requester).incarnation == incarnation);
+                requester.map_or(Ok(()), |requester| self.answer_repair(requester, leading.0, leading.1))
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.request_read_index(node, nonce, promised),
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => {
@@ -192,7 +193,7 @@ impl Mapping {
             }
             PeerMessage::HighWaterAsk { nonce, .. } => self.begin_quorum_read(node, Some(nonce)),
             PeerMessage::HighWater { nonce, high, .. } => {
-                to.iter().try_for_each(|asker| self.report_high_water(node, asker, nonce, high))
+                to.iter().try_for_each(|requester| self.report_high_water(node, requester, nonce, high))
             }
             _ => Ok(()),
         }
@@ -209,14 +210,14 @@ impl Mapping {
         (in_model..commit_index.0).try_for_each(|c| self.model.step(Action::RaiseCommitIndex, &[v, c, c + 1]))
     }
 
-    fn commit(&mut self, node: NodeId, index: Index, digest: Digest, how: Learned) -> Checked {
+    fn commit(&mut self, node: NodeId, index: Index, digest: Digest, source: Learned) -> Checked {
         let Member { id: m, promised, .. } = *self.member(node);
         let v = view_value(promised);
         let i = index.0;
         let b = digest.0;
         let is_reported =
             || self.reported_commits.contains(&(promised, index)) || self.model.holds("committed", &[m, i]);
-        match how {
+        match source {
             Learned::Counted | Learned::Chosen => self.model.step(Action::CommitChosen, &[m, i, b])?,
             Learned::CommitIndex => self.model.step(Action::CommitByIndex, &[m, v, i, b])?,
             Learned::Recovered if !is_reported() => {

@@ -77,7 +77,7 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// The model represents a view as `round * NODE_LIMIT + node`. It represents a member as `disk * NODE_LIMIT + node`,
-/// where `disk` numbers the disks of that node from 0.
+/// where `disk` numbers the data directories of that node from 0.
 const NODE_LIMIT: Value = NodeId::LIMIT as Value;
 
 pub fn view_value(view: View) -> Value {
@@ -106,10 +106,11 @@ struct Quorum {
 #[derive(Debug)]
 struct Voters {
     window: u64,
-    /// For each node id, the member (one disk of that node) that holds the node's vote.
+    /// For each node id, the member (one data directory of that node) that holds the node's vote.
     members: [Value; NODE_LIMIT as usize],
 }
 
+/// Evaluates a fixed symbol of the model for a row of arguments.
 type Meaning = fn(&Cluster, &Row) -> Value;
 
 fn meaning(symbol: &str) -> Meaning {
@@ -148,7 +149,7 @@ pub struct Cluster {
     indexes: Vec<Value>,
     /// The positions in `quorums`.
     quorum_values: Vec<Value>,
-    /// The epochs from 0 to the highest one that an operator has asked for.
+    /// The epochs from 0 to the highest one that an operator has requested.
     epoch_values: Vec<Value>,
 }
 
@@ -219,12 +220,13 @@ impl Cluster {
         let epoch = self.voters.len() as Value;
         let range = self.epochs.last_range().clone();
         let mut members = [NOBODY; _];
-        for (position, node) in range.draft.members.iter().enumerate() {
-            let disk = range.disks.get(position);
-            members[usize::from(node.0)] = disk.map_or(node.0.into(), |disk| self.member(*node, *disk));
+        for (position, node) in range.spec.members.iter().enumerate() {
+            let directory_id = range.disks.get(position);
+            members[usize::from(node.0)] =
+                directory_id.map_or(node.0.into(), |directory_id| self.member(*node, *directory_id));
         }
-        self.voters.push(Voters { window: range.draft.window, members });
-        let all: NodeSet = range.draft.members.iter().copied().collect();
+        self.voters.push(Voters { window: range.spec.window, members });
+        let all: NodeSet = range.spec.members.iter().copied().collect();
         for phase in [1, 2] {
             let holds = |nodes| if phase == 1 { range.quorums.phase1(nodes) } else { range.quorums.phase2(nodes) };
             let minimal = all.subsets().filter(|set| holds(*set) && set.iter().all(|node| !holds(set.without(node))));
@@ -236,13 +238,14 @@ impl Cluster {
     /// Whether a member has entered `epoch` with the configuration that the model has for that epoch. The proof assumes
     /// that an epoch has the same configuration at all members.
     pub fn agrees_with(&self, epoch: Epoch, entered: &EnteredEpoch) -> bool {
-        self.epochs.range_of(epoch).is_ok_and(|range| range.draft == entered.draft && range.disks == entered.disks)
+        self.epochs.range_of(epoch).is_ok_and(|range| range.spec == entered.draft && range.disks == entered.disks)
     }
 
-    /// The value that stands for this disk in the model, where each disk is a separate member.
-    pub fn member(&mut self, node: NodeId, disk: DataDirectoryId) -> Value {
-        let earlier_disks = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
-        let member = *self.disks.entry((node, disk)).or_insert(earlier_disks * NODE_LIMIT + Value::from(node.0));
+    /// The value that stands for this data directory in the model, where each directory is a separate member.
+    pub fn member(&mut self, node: NodeId, directory_id: DataDirectoryId) -> Value {
+        let earlier_directories = self.disks.keys().filter(|(other, _)| *other == node).count() as Value;
+        let member =
+            *self.disks.entry((node, directory_id)).or_insert(earlier_directories * NODE_LIMIT + Value::from(node.0));
         if !self.members.contains(&member) {
             self.members.push(member);
         }
@@ -290,7 +293,9 @@ impl Model {
         self.perform(action, arguments).map_err(|guard| {
             let (name, parameters) = PROGRAM.signature(action as usize);
             let variables = parameters.iter().map(|parameter| &PROGRAM.model().variables[*parameter]);
-            let texts = variables.zip(arguments).map(|(it, value)| format!("{}={}", it.name, text(it.sort, *value)));
+            let texts = variables
+                .zip(arguments)
+                .map(|(variable, value)| format!("{}={}", variable.name, text(variable.sort, *value)));
             format!("breaks the guard {name}.{guard} of the model ({})", texts.collect::<Vec<_>>().join(", "))
         })
     }
@@ -324,6 +329,7 @@ impl Model {
     }
 }
 
+/// Formats a value of the model for the text of a violation.
 fn text(sort: SortId, value: Value) -> String {
     match PROGRAM.model().sorts[sort].name.as_str() {
         "member" => node_of(value).to_string(),

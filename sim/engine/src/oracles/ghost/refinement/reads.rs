@@ -1,8 +1,8 @@
 //! Maps linearizable reads to actions of the proved model.
 //!
-//! What the model calls a read is called a *round* here: either a leader's round of heartbeats, or the query in which a
-//! quorum read asks the members where their logs end (their *high-water marks*). A client's read may rely on a round
-//! that began after the read arrived, because such a round sees every write that completed before the read arrived.
+//! What the model calls a read is called a *round* here: either a leader's round of heartbeats, or the query by which a
+//! quorum read learns where the members' logs end (their *high-water marks*). A client's read may rely on a round that
+//! began after the read arrived, because such a round sees every write that completed before the read arrived.
 //!
 //! Single-letter variables are arguments of the model's actions: `r` is a round, `m` and `n` are members, `v` is a
 //! view, and `h` and `c` are log indexes.
@@ -64,6 +64,8 @@ impl Mapping {
         self.model.step(Action::BeginRead, &[r]).map(|()| r)
     }
 
+    /// Begins a round with `index` as its read index, and returns the round. This is the model's action of the same
+    /// name.
     pub(super) fn note_read_index(&mut self, node: NodeId, index: Index) -> Result<Value, String> {
         let r = self.begin_round(node)?;
         let view = self.member(node).promised;
@@ -132,7 +134,7 @@ impl Mapping {
     pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId, nonce: Nonce, index: Index) -> Checked {
         let event = self.event;
         let reader = &mut self.member(follower).reader;
-        // No read may rely on the answer to an earlier request.
+        // No read may rely on the reply to an earlier request.
         let Some((_, r)) = reader.index_request.filter(|(last, _)| *last == nonce) else { return Ok(()) };
         reader.read_index_at.insert(leader, event);
         let is_confirmed = |round| self.model.rows("confirmed", &[round]).iter().any(|[_, _, h, ..]| *h <= index.0);
@@ -159,9 +161,9 @@ impl Mapping {
         Ok(())
     }
 
-    pub(super) fn report_high_water(&mut self, node: NodeId, asker: NodeId, nonce: Nonce, high: Index) -> Checked {
+    pub(super) fn report_high_water(&mut self, node: NodeId, requester: NodeId, nonce: Nonce, high: Index) -> Checked {
         let m = self.member(node).id;
-        let read = self.member(asker).reader.quorum_read.filter(|read| read.nonce == Some(nonce));
+        let read = self.member(requester).reader.quorum_read.filter(|read| read.nonce == Some(nonce));
         read.map_or(Ok(()), |read| self.model.step(Action::ReportHighWater, &[read.round, m, high.0]))
     }
 
@@ -178,8 +180,8 @@ impl Mapping {
         self.model.step(Action::ConfirmQuorumRead, &[round, n, epoch.0.into(), high.0])
     }
 
-    /// Checks the answer to a read. The answer may belong to any of the `copies` of the read that the client has sent.
-    /// `copies` is sorted from oldest to newest.
+    /// Checks the response to a read. The response may belong to any of the `copies` of the read that the client has
+    /// sent. `copies` is sorted from oldest to newest.
     pub fn on_read_served(&mut self, node: NodeId, copies: &[PendingRead]) -> Checked {
         if copies.iter().any(|read| read.mode == ReadMode::Stale) {
             self.count_outside("stale_reads");
@@ -187,8 +189,8 @@ impl Mapping {
         }
         let arrived_at = copies.first().map_or(self.event, |read| read.at);
         let Member { id: m, reader, .. } = &self.members[&node];
-        // In the model, a read is answered as soon as its read index is applied. The member may evaluate the read
-        // later, even in the next epoch. The read then sees more of the log, never less.
+        // In the model, a read is served as soon as its read index is applied. The member may evaluate the read later,
+        // even in the next epoch. The read then sees more of the log, never less.
         let arguments = |model: &Model, round: usize| {
             let confirmed = model.rows("confirmed", &[round as Value]);
             let c = confirmed.iter().map(|[_, _, h, ..]| *h).fold(reader.applied.0, Value::min);
@@ -202,7 +204,7 @@ impl Mapping {
         if usable.clone().any(|round| self.model.attempt(Action::AnswerRead, &arguments(&self.model, round))) {
             return Ok(());
         }
-        // No round justifies the answer. This step therefore fails, and its error names the broken guard.
+        // No round justifies the response. This step therefore fails, and its error names the broken guard.
         self.model.step(Action::AnswerRead, &arguments(&self.model, usable.next().unwrap_or(self.rounds.len())))
     }
 }

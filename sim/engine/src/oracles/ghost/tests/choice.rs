@@ -90,7 +90,7 @@ fn detects_reply_before_execution() {
         if valid {
             test.applies(N0, 1, 1, Nanos::ZERO, 0);
         }
-        test.answers(N0, 1, 1);
+        test.replies_to_write(N0, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Commit, "has executed up to 0") }
     }
 }
@@ -186,7 +186,7 @@ fn detects_unconfirmed_leader_read() {
     let view = view(1, N0);
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
-    let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
+    let response = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck {
         view,
         number: 1,
@@ -196,7 +196,7 @@ fn detects_unconfirmed_leader_read() {
         prefix: Default::default(),
     };
     // Each case gives the view that n1 acknowledges after the read arrives (if any), whether n0 restarts before it
-    // answers, and the tag in the answer.
+    // responds, and the tag in the response.
     for (acked_view, restarts, tag, valid) in [
         (Some(view), false, 5, true),
         (None, false, 5, false),
@@ -213,16 +213,16 @@ fn detects_unconfirmed_leader_read() {
         if restarts {
             test.opens(N0, view, 2);
         }
-        test.ghost.on_reply(test.now, N0, connection, &answer(tag));
+        test.ghost.on_reply(test.now, N0, connection, &response(tag));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "") }
     }
 }
 
 #[test]
-fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
+fn a_read_confirmed_in_an_earlier_view_may_be_served_late() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
-    let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
+    let response = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.ghost.on_request(N0, connection, &read);
@@ -241,7 +241,7 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
             );
         }
         test.elect(N0, N1, 2, Vec::new());
-        test.ghost.on_reply(test.now, N0, connection, &answer);
+        test.ghost.on_reply(test.now, N0, connection, &response);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} followed") }
     }
 }
@@ -251,7 +251,7 @@ fn detects_unconfirmed_read_index() {
     let view = view(1, N0);
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
-    let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
+    let response = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck {
         view,
         number: 1,
@@ -281,7 +281,7 @@ fn detects_unconfirmed_read_index() {
             test.sends(N1, ack());
         }
         test.ghost.on_send(test.now, sender, NodeSet::only(N2), &read_index(reported));
-        test.ghost.on_reply(test.now, N2, connection, &answer);
+        test.ghost.on_reply(test.now, N2, connection, &response);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "") }
     }
 }
@@ -308,7 +308,7 @@ fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
 fn detects_quorum_read_without_quorum_or_with_stale_state() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
-    let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
+    let response = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let high_water = |high| {
         let nonce = (Incarnation(1), 1);
         let high = Index(high);
@@ -339,22 +339,22 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         if has_caught_up {
             test.applies(N2, 1, 1, Nanos::ZERO, 0);
         }
-        test.ghost.on_reply(test.now, N2, connection, &answer);
+        test.ghost.on_reply(test.now, N2, connection, &response);
         match violation {
             None => test.assert_ok(),
-            Some(words) => test.assert_violation(Oracle::Read, words),
+            Some(expected_text) => test.assert_violation(Oracle::Read, expected_text),
         }
     }
 }
 
-/// A client retries a read; the retry is refused and the original read is answered.
+/// A client retries a read; the retry is rejected and the original read is served.
 #[test]
 fn rejected_retry_keeps_the_original_read_pending() {
     let view = view(1, N0);
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
-    let refused = ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED };
-    let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
+    let rejected = ClientResponse::Rejected { request: RequestKey::Tag(5), rejection: Rejection::OVERLOADED };
+    let response = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for (response_count, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.ghost.on_request(N0, connection, &read);
@@ -370,9 +370,9 @@ fn rejected_retry_keeps_the_original_read_pending() {
             },
         );
         test.ghost.on_request(N0, connection, &read);
-        test.ghost.on_reply(test.now, N0, connection, &refused);
+        test.ghost.on_reply(test.now, N0, connection, &rejected);
         for _ in 0..response_count {
-            test.ghost.on_reply(test.now, N0, connection, &answer);
+            test.ghost.on_reply(test.now, N0, connection, &response);
         }
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "nobody sent") }
     }
@@ -441,8 +441,8 @@ fn detects_inconsistent_or_unrequested_reply() {
         test.chooses(1, 1);
         test.executes(N0, 1, 0, 1);
         test.applies(N0, 1, 1, Nanos::ZERO, 0);
-        test.answers(N0, 1, 1);
-        test.answers(N0, sequence, revision);
+        test.replies_to_write(N0, 1, 1);
+        test.replies_to_write(N0, sequence, revision);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Once, "") }
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
@@ -481,6 +481,7 @@ fn log_time_jump_is_bounded_by_clock_jump() {
 
 #[test]
 fn detects_lease_read_once_the_lease_may_have_expired() {
+    // The lease lasts 100 ms and allows a clock error of 10 %, so it is certain to hold for 100 ms / 1.1.
     for (micros, valid) in [(90_909, true), (90_910, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let view = view(1, N0);
@@ -515,7 +516,7 @@ fn detects_log_time_that_passes_without_commits() {
 #[test]
 fn each_timestamp_exceeds_the_previous_one_by_at_most_timestamp_step_max() {
     for (timestamp, valid) in [(100, true), (1_000, true), (99, false), (1_101, false)] {
-        // The number of a batch is also its stamp, in milliseconds of log time.
+        // The number of a batch is also its timestamp, in milliseconds of log time.
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
         test.now = test.now + Nanos::secs(2);
@@ -536,7 +537,7 @@ fn each_timestamp_exceeds_the_previous_one_by_at_most_timestamp_step_max() {
             } else {
                 test.assert_violation(Oracle::LogTime, "is stamped")
             }
-            // A repeated message does not count as a newer stamp.
+            // A repeated message does not count as a newer timestamp.
             test.sends_accept(view, 2, timestamp, 0);
         }
     }

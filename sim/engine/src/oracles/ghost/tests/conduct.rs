@@ -1,4 +1,5 @@
-//! Tests of the rules for one process, n0. A lease lasts 100 ms, of which 81 ms are safe, and the window is two.
+//! Tests of the conduct checks, which follow one process: n0. A lease lasts 100 ms, of which 81 ms are safe at the
+//! worst clock error. The window is two.
 
 use super::*;
 use iosdb_core::{
@@ -6,10 +7,14 @@ use iosdb_core::{
     message::{ForwardOptions, ForwardOutcome},
 };
 
+/// An earlier view, which n1 leads.
 const OLD: View = View { round: 1, node: N1 };
+/// The view for which n0 campaigns.
 const OWN: View = View { round: 2, node: N0 };
+/// A later view, which n2 leads.
 const NEXT: View = View { round: 3, node: N2 };
 
+/// A sequence of inputs and outputs of n0. Each method reports one of them, and is named after what n0 does.
 struct Run(Fixture);
 
 impl Run {
@@ -28,7 +33,7 @@ impl Run {
     }
 
     fn elected(recovered: u64) -> Self {
-        Self::candidate().gets(chunk(1, 10)).notes(NodeEvent::Leading { view: OWN, recovered: Index(recovered) })
+        Self::candidate().gets(chunk(1, 10)).emits(NodeEvent::Leading { view: OWN, recovered: Index(recovered) })
     }
 
     fn leader() -> Self {
@@ -49,7 +54,8 @@ impl Run {
         self.steps(Nanos(1), Input::Peer { from: N1, message })
     }
 
-    /// Only the last output of a run may break a rule.
+    /// Reports an output. Asserts first that no rule is broken yet, because only the last output of a run may break
+    /// one.
     #[track_caller]
     fn outputs(mut self, output: Output) -> Self {
         self.passes();
@@ -57,7 +63,7 @@ impl Run {
         self
     }
 
-    fn notes(self, node_event: NodeEvent) -> Self {
+    fn emits(self, node_event: NodeEvent) -> Self {
         self.outputs(Output::Event(node_event))
     }
 
@@ -66,23 +72,23 @@ impl Run {
     }
 
     fn promises(self, view: View) -> Self {
-        self.notes(NodeEvent::Promised { view })
+        self.emits(NodeEvent::Promised { view })
     }
 
     fn opens(self) -> Self {
-        self.notes(NodeEvent::WindowOpened { view: OWN, commit_index: Index::ZERO })
+        self.emits(NodeEvent::WindowOpened { view: OWN, commit_index: Index::ZERO })
     }
 
-    fn steps_down(self, why: StepDown) -> Self {
-        self.notes(NodeEvent::SteppedDown { view: OWN, why })
+    fn steps_down(self, reason: StepDown) -> Self {
+        self.emits(NodeEvent::SteppedDown { view: OWN, why: reason })
     }
 
     fn commits(self, index: u64) -> Self {
         self.learns(index, Learned::Journal)
     }
 
-    fn learns(self, index: u64, how: Learned) -> Self {
-        self.notes(NodeEvent::Committed { index: Index(index), digest: digest(1), how })
+    fn learns(self, index: u64, source: Learned) -> Self {
+        self.emits(NodeEvent::Committed { index: Index(index), digest: digest(1), how: source })
     }
 
     fn gets_request(self, body: Body) -> Self {
@@ -117,14 +123,14 @@ fn chunk(from: u64, to: u64) -> PeerMessage {
     PeerMessage::Promise(Box::new(Promise { from: Index(from), to: Index(to), ..promise(OWN, Vec::new()) }))
 }
 
-fn repair_answer(incarnation: u64, view: View) -> PeerMessage {
+fn repair_reply(incarnation: u64, view: View) -> PeerMessage {
     let leading = Some(Box::new((view, Index::ZERO)));
     PeerMessage::Entries { nonce: (Incarnation(incarnation), 1), leading, entries: Vec::new() }
 }
 
 #[test]
 fn a_candidacy_needs_a_pre_vote_a_handover_or_followers() {
-    let after = |message| Run::follower().notes(NodeEvent::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
+    let after = |message| Run::follower().emits(NodeEvent::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
     after(vote(OWN, true)).passes();
     for message in [vote(OWN, false), vote(view(1, N0), true), PeerMessage::Transfer { view: view(0, N1) }] {
         after(message).fails("without a won pre-vote");
@@ -137,11 +143,11 @@ fn a_candidacy_needs_a_pre_vote_a_handover_or_followers() {
 fn a_candidate_has_its_state_and_all_earlier_epochs() {
     let campaigns = |mut run: Run| {
         let epochs = run.0.ghost.log.epochs_mut();
-        let change = Change::of_settings(Epoch(1), epochs.last_range().draft.clone());
+        let change = Change::of_settings(Epoch(1), epochs.last_range().spec.clone());
         epochs.on_change_requested(&change);
         epochs.on_chosen(Index(1), Batch::change(&change).digest());
         let view = View::first_of(Epoch(1));
-        run.promises(view).notes(NodeEvent::Candidate { view })
+        run.promises(view).emits(NodeEvent::Candidate { view })
     };
     campaigns(Run::follower().commits(2).commits(1)).passes();
     campaigns(Run::follower().commits(2)).fails("its epoch begins at 3");
@@ -154,7 +160,7 @@ fn a_candidate_has_its_state_and_all_earlier_epochs() {
 
 #[test]
 fn a_leader_has_received_whole_promises() {
-    let leads = |run: Run| run.notes(NodeEvent::Leading { view: OWN, recovered: Index::ZERO });
+    let leads = |run: Run| run.emits(NodeEvent::Leading { view: OWN, recovered: Index::ZERO });
     leads(Run::candidate().gets(chunk(1, 5)).gets(chunk(5, 10))).passes();
     leads(Run::candidate().gets(chunk(1, 5))).fails("whole promises");
     leads(Run::candidate().gets(chunk(5, 10))).fails("whole promises");
@@ -165,26 +171,26 @@ fn a_leader_serves_from_its_recovery_until_it_steps_down() {
     Run::elected(1).commits(1).opens().passes();
     Run::elected(1).opens().fails("recovered range");
     for run in [|| Run::elected(1), || Run::leader().steps_down(StepDown::NoQuorum), || Run::leader().promises(NEXT)] {
-        run().notes(NodeEvent::ReadQueued { index: Index(1) }).fails("open window");
-        run().notes(NodeEvent::LeaseRead { index: Index(1) }).fails("open window");
+        run().emits(NodeEvent::ReadQueued { index: Index(1) }).fails("open window");
+        run().emits(NodeEvent::LeaseRead { index: Index(1) }).fails("open window");
         run().sends(read_index(1)).fails("open window");
-        run().sends(repair_answer(1, OWN)).fails("open window");
+        run().sends(repair_reply(1, OWN)).fails("open window");
     }
     let proposal = || NodeEvent::Proposed { view: OWN, index: Index(3), digest: digest(1), recovered: false };
-    Run::leader().commits(1).notes(proposal()).promises(NEXT).notes(proposal()).fails("does not lead");
-    Run::leader().notes(proposal()).fails("its window ends at 2");
-    Run::leader().notes(NodeEvent::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
+    Run::leader().commits(1).emits(proposal()).promises(NEXT).emits(proposal()).fails("does not lead");
+    Run::leader().emits(proposal()).fails("its window ends at 2");
+    Run::leader().emits(NodeEvent::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
 }
 
 #[test]
-fn a_grant_and_a_start_bind_for_the_duration_of_a_lease() {
+fn a_member_supports_no_other_leader_for_a_lease_duration_after_a_grant_or_a_start() {
     let granted = || Run::follower().gets(heartbeat(OLD, 1)).sends(heartbeat_ack(OLD, 1));
     for (run, cause) in [(granted as fn() -> Run, "after a grant"), (|| Run::started(Index::ZERO), "after its start")] {
         run().waits(100).promises(NEXT).passes();
         run().gets(heartbeat(NEXT, 1)).promises(NEXT).passes();
         run().waits(99).promises(NEXT).fails(cause);
         run().sends(vote(NEXT, true)).fails(cause);
-        run().notes(NodeEvent::PreVoteStarted { view: OWN }).fails(cause);
+        run().emits(NodeEvent::PreVoteStarted { view: OWN }).fails(cause);
         run().gets(PeerMessage::Released { view: view(0, N1) }).promises(NEXT).fails(cause);
     }
     granted().promises(view(2, N1)).gets(PeerMessage::Released { view: OLD }).promises(NEXT).passes();
@@ -194,7 +200,7 @@ fn a_grant_and_a_start_bind_for_the_duration_of_a_lease() {
 fn a_lease_is_timed_from_the_sending_of_an_acknowledged_round() {
     let reads = |ack, millis| {
         let run = Run::leader().waits(50).sends(heartbeat(OWN, 2)).gets(ack);
-        run.waits(millis).notes(NodeEvent::LeaseRead { index: Index::ZERO })
+        run.waits(millis).emits(NodeEvent::LeaseRead { index: Index::ZERO })
     };
     reads(heartbeat_ack(OWN, 1), 31).passes();
     reads(heartbeat_ack(OWN, 1), 32).fails("recent heartbeat");
@@ -203,13 +209,13 @@ fn a_lease_is_timed_from_the_sending_of_an_acknowledged_round() {
 
 #[test]
 fn a_read_index_needs_a_round_after_the_request() {
-    let answers = |promised, round| {
-        let run = Run::leader().gets(read_index_ask(promised)).sends(heartbeat(OWN, 2));
+    let replies = |promised, round| {
+        let run = Run::leader().gets(read_index_request(promised)).sends(heartbeat(OWN, 2));
         run.waits(100).gets(heartbeat_ack(OWN, round)).sends(read_index(0))
     };
-    answers(OLD, 2).passes();
-    answers(OWN, 1).passes();
-    answers(OLD, 1).fails("no quorum has confirmed");
+    replies(OLD, 2).passes();
+    replies(OWN, 1).passes();
+    replies(OLD, 1).fails("no quorum has confirmed");
 }
 
 #[test]
@@ -222,7 +228,7 @@ fn a_read_index_covers_what_was_executed_before_the_read() {
         test.chooses(1, 1);
         test.applies(N1, 1, 1, Nanos::millis(1), 7);
         test.sends(N1, heartbeat_ack(view(1, N0), 1));
-        test.sends(N1, read_index_ask(view(1, N0)));
+        test.sends(N1, read_index_request(view(1, N0)));
         confirms(&mut test, 1);
         test.assert_ok();
         confirms(&mut test, 0);
@@ -247,16 +253,16 @@ fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
 
 #[test]
 fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_response() {
-    let answered = |answer| Run::started(Index::MAX).gets(answer).commits(1);
-    answered(repair_answer(1, OLD)).commits(2).notes(NodeEvent::Whole).sends(chunk(1, 10)).passes();
-    answered(repair_answer(1, OLD)).notes(NodeEvent::Whole).fails("must commit up to 2");
-    for stale in [repair_answer(0, OLD), repair_answer(1, view(0, N1))] {
-        answered(stale).commits(2).notes(NodeEvent::Whole).fails("before a current leader");
+    let after_reply = |reply| Run::started(Index::MAX).gets(reply).commits(1);
+    after_reply(repair_reply(1, OLD)).commits(2).emits(NodeEvent::Whole).sends(chunk(1, 10)).passes();
+    after_reply(repair_reply(1, OLD)).emits(NodeEvent::Whole).fails("must commit up to 2");
+    for stale in [repair_reply(0, OLD), repair_reply(1, view(0, N1))] {
+        after_reply(stale).commits(2).emits(NodeEvent::Whole).fails("before a current leader");
     }
-    Run::started(Index(1)).commits(1).notes(NodeEvent::Whole).passes();
-    Run::started(Index(1)).notes(NodeEvent::Whole).fails("must commit up to 1");
+    Run::started(Index(1)).commits(1).emits(NodeEvent::Whole).passes();
+    Run::started(Index(1)).emits(NodeEvent::Whole).fails("must commit up to 1");
     Run::started(Index(1)).sends(chunk(1, 10)).fails("admits a loss up to 0");
-    Run::leader().sends(repair_answer(1, OWN)).commits(1).sends(repair_answer(1, OWN)).fails("has committed up to 1");
+    Run::leader().sends(repair_reply(1, OWN)).commits(1).sends(repair_reply(1, OWN)).fails("has committed up to 1");
 }
 
 #[test]
@@ -265,8 +271,8 @@ fn a_batch_is_chosen_by_the_acceptances_of_one_view() {
     let digest = digest(1);
     let incarnation = Incarnation(1);
     let counts = |view| {
-        let run = Run::leader().notes(NodeEvent::Accepted { view: OWN, index, digest });
-        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).notes(NodeEvent::Chosen {
+        let run = Run::leader().emits(NodeEvent::Accepted { view: OWN, index, digest });
+        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).emits(NodeEvent::Chosen {
             view: OWN,
             index,
             digest,
@@ -299,18 +305,19 @@ fn a_commit_index_covers_only_the_proposals_of_its_view() {
 fn a_follower_reads_once_it_has_executed_the_response_to_a_later_request() {
     let nonce = (Incarnation(1), 1);
     let prefix = Default::default();
-    let mark = |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
+    let high_water =
+        |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
     let read = || Body::Read { mode: ReadMode::Leader, payload: "".into() };
     let reply = || ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     let rounds = [
-        (read_index_ask(OLD), [0, 1].map(read_index)),
-        (PeerMessage::HighWaterAsk { nonce, prefix }, [0, 1].map(mark)),
+        (read_index_request(OLD), [0, 1].map(read_index)),
+        (PeerMessage::HighWaterAsk { nonce, prefix }, [0, 1].map(high_water)),
     ];
-    for (ask, [reached, ahead]) in rounds {
-        let asked = || Run::follower().gets_request(read()).sends(ask.clone());
-        asked().gets(reached.clone()).replies(reply()).passes();
-        asked().gets(ahead).replies(reply()).fails("no round since");
-        let late = Run::follower().sends(ask.clone()).gets_request(read()).sends(ask.clone());
+    for (request, [reached, ahead]) in rounds {
+        let requested = || Run::follower().gets_request(read()).sends(request.clone());
+        requested().gets(reached.clone()).replies(reply()).passes();
+        requested().gets(ahead).replies(reply()).fails("no round since");
+        let late = Run::follower().sends(request.clone()).gets_request(read()).sends(request.clone());
         late.gets(reached).replies(reply()).fails("no round since");
     }
 }
@@ -327,7 +334,7 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
         let forward_options = Box::new(ForwardOptions { view, is_urgent: false, timeouts: vec![1] });
         PeerMessage::Forward { nonce, batch: batch.finish(Timestamp::without_leader(Time::ZERO)), forward_options }
     };
-    let queues = |run: Run, view| run.gets(forward(view)).notes(NodeEvent::ForwardQueued { from: N1, commands: 1 });
+    let queues = |run: Run, view| run.gets(forward(view)).emits(NodeEvent::ForwardQueued { from: N1, commands: 1 });
     queues(queues(Run::leader(), OWN), OWN).fails("twice");
     queues(Run::leader(), OLD).fails("does not lead");
 

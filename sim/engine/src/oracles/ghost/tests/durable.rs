@@ -371,7 +371,7 @@ fn with_incomplete_log() -> Fixture {
 /// For a quorum read, a member reports in `HighWater` how far its log extends. A member with an incomplete log cannot
 /// know that.
 #[test]
-fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_answer_quorum_reads() {
+fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_join_quorum_reads() {
     let high_water = || PeerMessage::HighWater {
         nonce: (Incarnation(1), 1),
         high: Index(9),

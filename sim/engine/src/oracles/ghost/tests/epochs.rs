@@ -15,9 +15,9 @@ fn after_change() -> (Fixture, ConfigurationSpec) {
 /// Like [`after_change`], but `edit` modifies the change before it is requested.
 fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationSpec) {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let genesis = test.ghost.log.epochs().range_of(Epoch::ZERO).unwrap().draft.clone();
-    let draft = ConfigurationSpec { window: 1, ..genesis };
-    let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), draft) };
+    let genesis = test.ghost.log.epochs().range_of(Epoch::ZERO).unwrap().spec.clone();
+    let spec = ConfigurationSpec { window: 1, ..genesis };
+    let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), spec) };
     edit(&mut change);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
     test.ghost.on_request(N0, ConnectionId(0), &request);
@@ -47,30 +47,30 @@ fn member_leaves_only_after_removal_takes_effect() {
     }
 }
 
-/// Makes it durable that `node` has entered epoch 1 with the configuration `draft`.
-fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationSpec) {
-    let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft, disks: disks(), is_removed: false }));
+/// Makes it durable that `node` has entered epoch 1 with the configuration `spec`.
+fn enters(test: &mut Fixture, node: NodeId, spec: ConfigurationSpec) {
+    let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft: spec, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
     test.durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
 }
 
 #[test]
 fn entering_an_epoch_requires_all_earlier_entries() {
-    let (mut test, draft) = after_change();
+    let (mut test, spec) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N0, draft.clone());
+    enters(&mut test, N0, spec.clone());
     test.assert_ok();
-    enters(&mut test, N1, draft);
+    enters(&mut test, N1, spec);
     test.assert_violation(Oracle::Epoch, "has recorded only 0 as committed");
 
-    let (mut test, draft) = after_change();
+    let (mut test, spec) = after_change();
     test.durable(N2, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N2, draft);
+    enters(&mut test, N2, spec);
     test.assert_violation(Oracle::Epoch, "n2 enters epoch 1 at 3, but lacks entry 1");
 
-    let (mut test, draft) = after_change();
+    let (mut test, spec) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
-    enters(&mut test, N0, ConfigurationSpec { window: 7, ..draft });
+    enters(&mut test, N0, ConfigurationSpec { window: 7, ..spec });
     test.assert_violation(Oracle::Epoch, "with the wrong configuration");
 }
 
@@ -161,19 +161,19 @@ fn replacement_disk_inherits_no_acceptances() {
 }
 
 #[test]
-fn a_forwarded_change_is_answered_once() {
+fn a_forwarded_change_gets_only_one_reply() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let answer = |rejection| PeerMessage::ChangeReply { nonce: (Incarnation(1), 7), rejection };
-    test.sends(N0, answer(Some("n2 does not answer".into())));
+    let reply = |rejection| PeerMessage::ChangeReply { nonce: (Incarnation(1), 7), rejection };
+    test.sends(N0, reply(Some("n2 does not answer".into())));
     test.assert_ok();
-    test.sends(N0, answer(None));
+    test.sends(N0, reply(None));
     test.assert_violation(Oracle::Proposal, "for the second time");
 }
 
 #[test]
 fn replacement_disk_must_not_reuse_request_numbers() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let asks = |test: &mut Fixture, number| {
+    let sends_request = |test: &mut Fixture, number| {
         test.sends(
             N2,
             PeerMessage::ReadIndexAsk {
@@ -183,16 +183,16 @@ fn replacement_disk_must_not_reuse_request_numbers() {
             },
         )
     };
-    asks(&mut test, 7);
+    sends_request(&mut test, 7);
     test.ghost.on_disk_replaced(N2);
-    asks(&mut test, 8);
+    sends_request(&mut test, 8);
     test.assert_ok();
-    asks(&mut test, 7);
+    sends_request(&mut test, 7);
     test.assert_violation(Oracle::Epoch, "n2 sends request 7, but its earlier disk used numbers up to 7");
 }
 
 #[test]
-fn two_learners_must_not_share_the_name_of_their_requests() {
+fn two_learners_must_not_share_an_incarnation_alias() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     for alias in [1 << 63, 1 << 62, 1 << 63] {
         test.assert_ok();
@@ -210,7 +210,7 @@ fn two_learners_must_not_share_the_name_of_their_requests() {
 }
 
 #[test]
-fn a_lease_ends_with_its_epoch() {
+fn a_lease_expires_with_its_epoch() {
     let (mut test, _) = after_change();
     let view = view(1, N0);
     test.sends(
@@ -255,8 +255,8 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
                 prefix: Default::default(),
             },
         );
-        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-        test.ghost.on_reply(test.now, reader, ConnectionId(0), &answer);
+        let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        test.ghost.on_reply(test.now, reader, ConnectionId(0), &response);
         if is_confirmed {
             test.assert_ok()
         } else {

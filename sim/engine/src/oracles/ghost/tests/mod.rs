@@ -24,7 +24,7 @@ fn view(round: u64, node: NodeId) -> View {
     View { round, node }
 }
 
-/// The batch that the tests identify by `number`. It is stamped with `number` milliseconds, so its digest is unique.
+/// The batch that the tests identify by `number`. Its timestamp is `number` milliseconds, so that its digest is unique.
 fn batch(number: u64) -> Batch {
     BatchBuilder::default().finish(Timestamp::without_leader(Time::ZERO + Nanos::millis(number)))
 }
@@ -51,7 +51,7 @@ impl Fixture {
     /// A fixture in which all members have started once.
     fn new(quorum: QuorumSpec) -> Fixture {
         let members = vec![N0, N1, N2];
-        let draft = ConfigurationSpec {
+        let spec = ConfigurationSpec {
             members,
             quorum,
             window: 2,
@@ -59,7 +59,7 @@ impl Fixture {
             lease: Some("100ms/100000ppm".parse().unwrap()),
             ..ConfigurationSpec::default()
         };
-        let configuration = Configuration::new(draft).unwrap();
+        let configuration = Configuration::new(spec).unwrap();
         let options = Options { max_batch: 2, max_batch_bytes: 100, ..Options::default() };
         let mut test = Fixture {
             ghost: Ghost::new(&configuration, configuration.members().len() as u8, &options, 1_000),
@@ -171,7 +171,7 @@ impl Fixture {
         self.emit_event(node, NodeEvent::Executed { index: Index(index), position, session: SESSION, sequence });
     }
 
-    fn answers(&mut self, node: NodeId, sequence: u64, revision: u64) {
+    fn replies_to_write(&mut self, node: NodeId, sequence: u64, revision: u64) {
         let sequence = Sequence(sequence);
         let revision = Revision(revision);
         let response = ClientResponse::Written { session: SESSION, sequence, revision, payload: "ok".into() };
@@ -244,7 +244,7 @@ fn heartbeat_ack(view: View, number: u64) -> PeerMessage {
     }
 }
 
-fn read_index_ask(promised: View) -> PeerMessage {
+fn read_index_request(promised: View) -> PeerMessage {
     PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), 1), promised, prefix: Default::default() }
 }
 
@@ -271,7 +271,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     test.commits(N0, 1, number);
     test.executes(N0, 1, 0, 1);
     test.applies(N0, 1, number, Nanos::millis(1), 7);
-    test.answers(N0, 1, 1);
+    test.replies_to_write(N0, 1, 1);
     test.ghost.on_request(
         N0,
         ConnectionId(0),
@@ -279,8 +279,8 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     );
     test.sends(N0, PeerMessage::Heartbeat { view, number: 1, commit_index: Index(1), prefix: Default::default() });
     test.sends(N1, heartbeat_ack(view, 1));
-    let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-    test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+    let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+    test.ghost.on_reply(test.now, N0, ConnectionId(0), &response);
     test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(number) });
     test.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
     let nonce = (Incarnation(1), 1);

@@ -10,7 +10,7 @@ impl Fixture {
     /// A cluster in which n0 leads the view `FIRST`, and has proposed and accepted batch 1 at index 1.
     fn with_model() -> Fixture {
         let mut test = Fixture::new(QuorumSpec::Majority);
-        let configuration = Configuration::new(test.ghost.epochs().last_range().draft.clone()).unwrap();
+        let configuration = Configuration::new(test.ghost.epochs().last_range().spec.clone()).unwrap();
         test.ghost.check_refinement(&configuration, true);
         for node in [N0, N1, N2] {
             test.starts_empty(node, View::ZERO, false);
@@ -105,8 +105,8 @@ fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
             test.emit_event(N0, NodeEvent::ReadQueued { index: Index::ZERO });
         }
         test.sends(N1, heartbeat_ack(FIRST, 2));
-        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-        test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+        let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        test.ghost.on_reply(test.now, N0, ConnectionId(0), &response);
         test.assert_broken_guard(guard);
     }
 }
@@ -134,8 +134,8 @@ fn a_lease_read_waits_for_its_index() {
         let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
         test.ghost.on_request(N0, ConnectionId(0), &read);
         test.emit_event(N0, NodeEvent::LeaseRead { index: Index(index) });
-        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-        test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+        let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        test.ghost.on_reply(test.now, N0, ConnectionId(0), &response);
         test.assert_broken_guard(guard);
     }
 }
@@ -150,7 +150,7 @@ fn a_read_index_is_confirmed_and_covers_what_is_chosen() {
         let mut test = Fixture::with_model();
         test.votes(N1, true);
         test.emit_event(N0, NodeEvent::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
-        test.sends(N1, read_index_ask(promised));
+        test.sends(N1, read_index_request(promised));
         test.sends(N0, read_index(index));
         test.assert_broken_guard(guard);
     }

@@ -1,7 +1,7 @@
-//! The rules for claims (locks, leadership and semaphore permits), checked against what clients believe and
-//! against the changes of the store.
+//! The oracle `lock`: the rules for locks, leadership and semaphore permits, checked against what clients believe and
+//! against the changes of the store. Below, "lock" stands for all three.
 //!
-//! - The number of clients that believe they hold a claim never exceeds the number of permits.
+//! - The number of clients that believe they hold the lock never exceeds the number of permits.
 //! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
 //! - Fencing tokens grow from holder to holder, and no write of an earlier holder takes effect after a write of a later
 //!   holder.
@@ -28,12 +28,13 @@ use std::collections::BTreeMap;
 
 /// The name of the lock, election or semaphore.
 pub const LOCK_NAME: &str = "lock";
-/// The key prefix of the queue of claims.
+/// The key prefix of the lock's queue.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
 /// The key that holders write.
 pub const GUARDED_KEY: &[u8] = b"guarded";
 
-/// The rate error of members' clocks that recipes tolerate beside that of their own, in parts per million.
+/// The largest rate error of members' clocks that recipes tolerate in addition to that of their own clock, in parts per
+/// million.
 const SKEW_PPM_MAX: i32 = 500;
 
 /// What a client's recipes report.
@@ -42,25 +43,26 @@ const SKEW_PPM_MAX: i32 = 500;
 pub enum LockEvent<'a> {
     /// `holding.until` is in simulated time.
     Held { client: u8, holding: &'a Holding },
-    /// `is_rejected`: the recipe has just met a denial, an alarm or a limit. `permissions` and `model` check those.
+    /// `is_rejected` means that the recipe's last request failed because of a denial, an alarm or a limit. Such a
+    /// failure is allowed here, because the oracles `permissions` and `model` check it.
     Ended { client: u8, end: &'a End, is_rejected: bool },
     /// The client knows that it holds nothing, or has died.
     Dropped(u8),
-    /// The store has answered the revocation of the claim's lease.
+    /// The store has acknowledged the revocation of the holder's lease.
     Released { client: u8, fence: &'a Fence },
     ObserverBegan(u8),
     ObserverEnded(u8),
     LeaderObserved { client: u8, leader: Option<&'a Leader> },
 }
 
-/// The claims as clients see them, and as the store has executed them.
+/// The state of the lock as clients see it, and as the store has executed it.
 #[derive(Debug)]
 pub struct LockLog {
-    /// For each holder: its latest report that it holds the claim. Removed when the client stops holding or dies.
+    /// For each holder: its latest report that it holds the lock. Removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
     /// The fencing token of the latest holder.
     last_token: Revision,
-    /// The fencing token that was last written to [`GUARDED_KEY`], the key that the claim protects.
+    /// The fencing token that was last written to [`GUARDED_KEY`], the key that the lock protects.
     last_written_token: u64,
     /// The keys of the queue with their values, oldest first. Every entry has the type `Leader`, but only the first one
     /// is the leader.
@@ -141,18 +143,18 @@ impl LockLog {
         match event.kind {
             // The plan may use the same keys for something else.
             Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => Ok(()),
-            Kind::Changed(change) => self.check_lock_request_change(event, change),
+            Kind::Changed(change) => self.check_change(event, change),
             _ => Ok(()),
         }
     }
 
-    pub fn observe_client(&mut self, event: &Event<'_>, lock_request_event: LockEvent<'_>) -> Verdict {
-        match lock_request_event {
+    pub fn observe_client(&mut self, event: &Event<'_>, lock_event: LockEvent<'_>) -> Verdict {
+        match lock_event {
             LockEvent::Held { client, holding } => self.check_holder(event, client, holding)?,
             LockEvent::Dropped(client) => _ = self.holders.remove(&client),
             LockEvent::Released { client, fence } => self.check_released(event, client, fence)?,
-            LockEvent::Ended { client, end: End::Failed(why), is_rejected: false } => {
-                return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
+            LockEvent::Ended { client, end: End::Failed(reason), is_rejected: false } => {
+                return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {reason}"));
             }
             LockEvent::ObserverBegan(client) => self.begin_observing(client),
             LockEvent::ObserverEnded(client) => _ = self.observers.remove(&client),
@@ -162,7 +164,7 @@ impl LockLog {
         Ok(())
     }
 
-    /// Checks a client's report that it holds its claim.
+    /// Checks a client's report that it holds the lock.
     fn check_holder(&mut self, event: &Event<'_>, client_id: u8, holding: &Holding) -> Verdict {
         event.count(Oracle::Lock);
         let now = event.now;
@@ -177,13 +179,12 @@ impl LockLog {
         if has_steady_clocks && other_holders >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", but so does c{other} until {}", holding.until)).collect();
-            return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", lock_request_noun(kind)));
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", target_noun(kind)));
         } else if has_steady_clocks && is_new && kind.permits() == 1 && token <= last_token {
             return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if has_steady_clocks && holding.until > now && self.keys_before(token) >= usize::from(kind.permits()) {
             // An older key may belong to an etcd client, which is not among `holders`.
-            return event
-                .violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", lock_request_noun(kind)));
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", target_noun(kind)));
         } else if is_new {
             self.last_token = token;
             event.tally().counters.count(Counter::LocksTaken);
@@ -196,7 +197,7 @@ impl LockLog {
         self.queue.iter().filter(|entry| entry.fence.token < token).count()
     }
 
-    /// Checks that a claim's key is gone once the store has answered the revocation of its lease.
+    /// Checks that a holder's key is gone once the store has acknowledged the revocation of its lease.
     fn check_released(&mut self, event: &Event<'_>, client_id: u8, fence: &Fence) -> Verdict {
         if self.queue.iter().any(|entry| entry.fence == *fence) {
             let text =
@@ -223,7 +224,7 @@ impl LockLog {
     }
 
     /// Checks a change of the store. Called once for each change, when a member executes it for the first time.
-    fn check_lock_request_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
+    fn check_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
         let now = event.now;
         let key = change.pair.key;
         let written_number = parse_number(change.pair.value).filter(|_| !change.deleted);
@@ -247,17 +248,16 @@ impl LockLog {
         if let Some((client_id, Holding { until, .. })) = holder
             && event.scenario.has_steady_clocks(SKEW_PPM_MAX)
         {
-            let lock_request_noun = lock_request_noun(event.scenario.workload.claim);
-            let text =
-                format!("the key of c{client_id} is gone, but c{client_id} holds {lock_request_noun} until {until}");
+            let target_noun = target_noun(event.scenario.workload.claim);
+            let text = format!("the key of c{client_id} is gone, but c{client_id} holds {target_noun} until {until}");
             return event.violation(Oracle::Lock, text);
         }
         Ok(())
     }
 }
 
-/// The name of the claimed object, for messages.
-pub fn lock_request_noun(kind: LockRequestKind) -> &'static str {
+/// The name of what a lock request of this kind acquires, for messages.
+pub fn target_noun(kind: LockRequestKind) -> &'static str {
     match kind {
         LockRequestKind::Lock | LockRequestKind::Contender => "the lock",
         LockRequestKind::Election => "the leadership",

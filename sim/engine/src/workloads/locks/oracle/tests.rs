@@ -25,25 +25,25 @@ fn change(run: &mut Run, key: &[u8], token: u64, value: Option<&str>) {
 
 struct Run {
     fixture: Fixture,
-    claims: LockLog,
+    log: LockLog,
     violated: Option<Oracle>,
 }
 
 impl Run {
-    fn report(&mut self, lock_request_event: LockEvent<'_>) {
-        let verdict = self.claims.observe_client(&self.fixture.event(Kind::Workload), lock_request_event);
+    fn report(&mut self, lock_event: LockEvent<'_>) {
+        let verdict = self.log.observe_client(&self.fixture.event(Kind::Workload), lock_event);
         self.violated = self.violated.or(violated(verdict));
     }
 
     fn emit(&mut self, kind: Kind<'_>) {
-        self.violated = self.violated.or(violated(self.claims.observe(&self.fixture.event(kind))));
+        self.violated = self.violated.or(violated(self.log.observe(&self.fixture.event(kind))));
     }
 }
 
 /// Returns the oracle that reports a violation in these events, if one does.
-fn violated_oracle(claim: LockRequestKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
-    let mut run = Run { fixture: Fixture::new(""), claims: LockLog::default(), violated: None };
-    run.fixture.scenario.workload.claim = claim;
+fn violated_oracle(kind: LockRequestKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
+    let mut run = Run { fixture: Fixture::new(""), log: LockLog::default(), violated: None };
+    run.fixture.scenario.workload.claim = kind;
     events(&mut run);
     run.violated
 }
@@ -124,7 +124,7 @@ fn observer_reports_real_leaders_in_order() {
                     leader: Some(&Leader { fence: fence(*token), value: "0".into() }),
                 });
             }
-            assert_eq!(run.claims.has_stale_observer(), is_stale);
+            assert_eq!(run.log.has_stale_observer(), is_stale);
         })
     };
     assert_eq!((observed(&[5], true), observed(&[5, 6], false)), (None, None));
