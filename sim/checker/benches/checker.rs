@@ -84,7 +84,7 @@ fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) 
     if !histories.is_empty() {
         println!("geometric mean {:.1} us", (log_sum / histories.len() as f64).exp());
     }
-    if let Some((worst, name)) = ratios.iter().copied().max_by(|one, two| one.0.total_cmp(&two.0)) {
+    if let Some((worst, name)) = ratios.iter().copied().max_by(|left, right| left.0.total_cmp(&right.0)) {
         let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
         println!("ratio to the other checker's times: geometric mean {mean:.4}, at most {worst:.4} ({name})");
     }
@@ -128,31 +128,31 @@ enum Workload {
 
 /// Generates a linearizable history and the order in which its requests took effect.
 fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload: Workload) -> (History, Vec<usize>) {
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut history = History::new();
     let mut store = Store::default();
     let mut order = Vec::new();
-    // For each client: its pending operation, and the answer once the operation has taken effect.
+    // For each client: its pending operation, and the replies once the operation has taken effect.
     let mut pending: Vec<Option<(usize, Option<Vec<CommandReply>>)>> = vec![None; clients as usize];
     let mut begun = 0;
     while begun < count || pending.iter().any(Option::is_some) {
-        let client = (random.next_u64() % clients) as usize;
+        let client = (rng.next_u64() % clients) as usize;
         let time = history.events();
         match pending[client].take() {
             None if begun == count => {}
             None => {
-                let id = history.invoke(time, client as u64, vec![request(&mut random, begun, workload)]);
+                let id = history.invoke(time, client as u64, vec![request(&mut rng, begun, workload)]);
                 begun += 1;
                 pending[client] = Some((id, None));
             }
             Some((id, None)) => {
-                let mut answers = Vec::new();
-                store.perform(&history.operations()[id].request.clone(), &mut answers, &mut Vec::new());
+                let mut replies = Vec::new();
+                store.perform(&history.operations()[id].request.clone(), &mut replies, &mut Vec::new());
                 order.push(id);
-                pending[client] = Some((id, Some(answers)));
+                pending[client] = Some((id, Some(replies)));
             }
-            Some((id, Some(answers))) if random.next_u64() % 100 >= unknown_percent => {
-                history.end(time, id, Outcome::Done { revision: None, answers });
+            Some((id, Some(replies))) if rng.next_u64() % 100 >= unknown_percent => {
+                history.end(time, id, Outcome::Done { revision: None, answers: replies });
             }
             Some(_) => {}
         }
@@ -160,22 +160,20 @@ fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload
     (history, order)
 }
 
-fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> StoreCommand {
-    let small_value = |random: &mut ChaCha8Rng| Data::from(&*format!("{}", random.next_u64() % 5));
+fn request(rng: &mut ChaCha8Rng, number: usize, workload: Workload) -> StoreCommand {
+    let small_value = |rng: &mut ChaCha8Rng| Data::from(&*format!("{}", rng.next_u64() % 5));
     let key = Data::from(&*format!(
         "k{}",
-        random.next_u64()
+        rng.next_u64()
             % match workload {
                 Workload::Register => 1,
                 Workload::Store { keys } => keys,
             }
     ));
-    match (workload, random.next_u64() % 6) {
+    match (workload, rng.next_u64() % 6) {
         (_, 0..2) => StoreCommand::Get { key },
-        (Workload::Register, 2..4) => StoreCommand::Put { key, value: small_value(random) },
-        (Workload::Register, _) => {
-            StoreCommand::Cas { key, expected: Some(small_value(random)), value: small_value(random) }
-        }
+        (Workload::Register, 2..4) => StoreCommand::Put { key, value: small_value(rng) },
+        (Workload::Register, _) => StoreCommand::Cas { key, expected: Some(small_value(rng)), value: small_value(rng) },
         (Workload::Store { .. }, 2..5) => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
         (Workload::Store { .. }, _) => StoreCommand::Delete { key },
     }
@@ -209,7 +207,7 @@ fn measure_many_clients() {
         ("store, 10 keys", Workload::Store { keys: 10 }),
     ] {
         let (history, _) = history(11, 5000, 40, 1, workload);
-        let mut verdict = Verdict::Unknown { why: String::new() };
+        let mut verdict = Verdict::Unknown { reason: String::new() };
         let micros = median_micros(ROUNDS_LARGE, || verdict = check(&history));
         let text = match verdict {
             Verdict::Ok { .. } => "ok",

@@ -1,10 +1,10 @@
-//! A linearizability checker. Given the answers that concurrent clients received, it decides whether a store could
-//! have produced them by executing one request at a time.
+//! A linearizability checker. Given the replies that concurrent clients received, it decides whether a store could have
+//! produced them by executing one request at a time.
 //!
 //! ```
 //! use iosdb_checker::history::{CommandReply, History, Outcome, StoreCommand};
 //!
-//! let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
+//! let done = |reply| Outcome::Done { revision: None, answers: vec![reply] };
 //! let mut history = History::new();
 //! // Client 1 writes from time 0 to 10. Then client 2 reads, and misses the write.
 //! let put = history.invoke(0, 1, vec![StoreCommand::Put { key: "k".into(), value: "v".into() }]);

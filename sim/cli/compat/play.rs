@@ -1,4 +1,4 @@
-//! `sim play` in Chromium, with the steps of `docs/testing/simulated-run.md`.
+//! Tests `sim play` in Chromium, following the steps in `docs/testing/simulated-run.md`.
 
 use chromium::Browser;
 use serde_json::json;
@@ -12,13 +12,14 @@ use std::{
 use tempfile::TempDir;
 
 const SIM: &str = env!("CARGO_BIN_EXE_sim");
-/// The position on the screen of an arrow in the diagram.
+/// A JavaScript expression for the screen position of the middle of the arrow `Accept 2` in the diagram.
 const MIDDLE_OF_ACCEPT: &str = "{
     const [, x1, y1, x2, y2] = iosDiagram.visible().find(([it, , y]) => it.label == 'Accept 2' && y > 40);
     const { x, y } = canvas.getBoundingClientRect();
     [x + (x1 + x2) / 2, y + (y1 + y2) / 2]
 }";
 
+/// A running `sim play` process, with its URL and its working directory.
 struct Play {
     server: Child,
     url: String,
@@ -47,7 +48,7 @@ impl Drop for Play {
 
 /// Clicks a button, and waits for its result in the status line.
 #[track_caller]
-fn act(browser: &mut Browser, selector: &str, button: &str, status: &str) {
+fn click_and_expect_status(browser: &mut Browser, selector: &str, button: &str, status: &str) {
     browser.click(selector, button);
     browser.expect("#status", status);
 }
@@ -58,7 +59,7 @@ fn type_scenario(browser: &mut Browser, text: &str) {
 }
 
 #[test]
-fn clicks_lose_a_write_and_the_shrunk_file_replays() {
+fn faults_added_by_clicks_lose_a_write_and_the_shrunk_file_replays() {
     let (play, mut browser) = Play::start(&[]);
     let browser = &mut browser;
     browser.expect("#story .now", "put k a");
@@ -73,27 +74,27 @@ fn clicks_lose_a_write_and_the_shrunk_file_replays() {
         let event = json!({"type": kind, "x": point[0], "y": point[1], "button": "left", "clickCount": 1});
         browser.send("Input.dispatchMouseEvent", event);
     }
-    act(browser, "#details button", "Drop this message", "Accept index=2 nth=1”.");
+    click_and_expect_status(browser, "#details button", "Drop this message", "Accept index=2 nth=1”.");
     browser.click("#partition", "");
     browser.click("#details label", "n2");
-    act(browser, "#details button", "Cut them off", "partition n2 | n0 n1 c0 for=500ms”.");
-    act(browser, "#undo", "", "Undone");
+    click_and_expect_status(browser, "#details button", "Cut them off", "partition n2 | n0 n1 c0 for=500ms”.");
+    click_and_expect_status(browser, "#undo", "", "Undone");
     browser.wait("!scenario.value.includes('partition')");
 
     browser.click("#story button", "c0.1 ends");
-    act(browser, "#blackout", "", "crash all power for=500ms”.");
+    click_and_expect_status(browser, "#blackout", "", "crash all power for=500ms”.");
     browser.expect("#n0", "no power");
-    act(browser, "#blackout", "", "has no effect");
+    click_and_expect_status(browser, "#blackout", "", "has no effect");
     browser.expect("#verdict", "every property holds");
-    act(browser, "#nosync", "", "No disk syncs");
+    click_and_expect_status(browser, "#nosync", "", "No disk syncs");
     browser.expect("#verdict", "violated");
     browser.expect("#why", "no disk has synced it");
     browser.expect("#why", "leads without it");
     browser.expect("#logs .lost", "put k a");
 
-    act(browser, "#shrink", "", "Shrunk from");
+    click_and_expect_status(browser, "#shrink", "", "Shrunk from");
     browser.wait("!scenario.value.includes('set drop')");
-    act(browser, "#save", "", "sim replay scenario-1.ios");
+    click_and_expect_status(browser, "#save", "", "sim replay scenario-1.ios");
     let replay = Command::new(SIM).args(["replay", "scenario-1.ios"]).current_dir(&play.dir).output().unwrap();
     let printed = String::from_utf8(replay.stdout).unwrap();
     let digest = browser.run("/digest \\w{16}/.exec(facts.textContent)[0]");
@@ -124,16 +125,17 @@ fn bad_and_endless_scenarios_get_an_error() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_run_ends_with_its_server() {
+fn a_worker_exits_when_its_server_is_killed() {
     let (play, mut browser) = Play::start(&["--seconds", "120"]);
     browser.send("Log.disable", json!({}));
     type_scenario(&mut browser, "cluster members=9 heartbeat=1ms\nrun 3600s");
     let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
     let mut pause = |_: &u32| drop(browser.run("new Promise(done => setTimeout(done, 50))"));
-    let is_worker = |it: &PathBuf| {
-        read(it, "status").contains(&format!("PPid:\t{}\n", play.server.id())) && read(it, "limits").contains(" 120 ")
+    let is_worker = |process: &PathBuf| {
+        read(process, "status").contains(&format!("PPid:\t{}\n", play.server.id()))
+            && read(process, "limits").contains(" 120 ")
     };
-    let find = |_| fs::read_dir("/proc").unwrap().flatten().map(|it| it.path()).find(is_worker);
+    let find = |_| fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).find(is_worker);
     let worker = (0..200).inspect(&mut pause).find_map(find).unwrap();
     drop(play);
     assert!((0..100).inspect(pause).any(|_| read(&worker, "cmdline").is_empty()));
@@ -145,7 +147,7 @@ fn the_name_of_a_saved_file_is_safe_in_a_shell() {
     let file = dir.path().join("`a b;c.ios");
     fs::write(&file, "c0 put k a").unwrap();
     let (_play, mut browser) = Play::start(&[file.to_str().unwrap()]);
-    act(&mut browser, "#save", "", "sim replay scenario-a-b-c-1.ios");
+    click_and_expect_status(&mut browser, "#save", "", "sim replay scenario-a-b-c-1.ios");
 }
 
 #[test]
@@ -165,7 +167,7 @@ fn a_long_run_opens_on_its_overview_and_zooms_in_to_arrows() {
     let (_play, mut browser) = Play::start(&[file.path().to_str().unwrap()]);
     browser.wait("chart.checkVisibility() && !canvas.checkVisibility()");
     browser.expect("#periods .outage", "no leader");
-    // The first page has no room for the events of this time.
+    // The initial page does not include the events of this period, because the number of events per page is limited.
     browser.click("#periods button", "loses power");
     browser.expect("#now", "30.000 s");
     browser.expect("#leftout", "Arrows cover 29.990 s");
@@ -182,13 +184,13 @@ fn a_foreign_page_cannot_use_the_server() {
     let files = || fs::read_dir(&play.dir).unwrap().count();
     let (host, secret) = url.trim_start_matches("http://").split_once('/').unwrap();
 
-    // This page has another origin, and even knows the secret. The browser's complaints about it are expected.
+    // This page has another origin, and even knows the secret. The browser is expected to log errors about it.
     browser.send("Log.disable", json!({}));
     browser.visit(&format!("http://{}/", host.replace("127.0.0.1", "localhost")));
     browser.expect("body", "Open the address");
     browser.run(&format!("fetch('{url}save', {{method: 'POST', mode: 'no-cors', body: 'seed 1'}}).catch(() => 0)"));
     assert_eq!(browser.run(&format!("fetch('{url}').then(() => 'read', () => 'refused')")), "refused");
-    // Only a frame of the same origin tells whether it has loaded.
+    // A page can inspect a frame only if it has the same origin, so this is how to see whether the frame has loaded.
     let frame = format!("Object.assign(document.createElement('iframe'), {{src: '/{secret}', onload}})");
     browser.run(&format!("new Promise(onload => document.body.append({frame}))"));
     assert_eq!(browser.run("document.querySelector('iframe').contentDocument === null"), true);
@@ -214,7 +216,7 @@ fn a_foreign_page_cannot_use_the_server() {
 }
 
 #[test]
-fn timed_a_click_becomes_a_picture_in_half_a_second() {
+fn timed_the_page_is_redrawn_within_half_a_second_of_a_click() {
     const CLICK_TO_FRAME: &str = "new Promise(resolve => {
         const began = performance.now(), before = facts.textContent;
         const check = () => facts.textContent == before ? requestAnimationFrame(check)
@@ -225,7 +227,7 @@ fn timed_a_click_becomes_a_picture_in_half_a_second() {
     let (_play, mut browser) = Play::start(&[]);
     let mut millis = [(); 9].map(|()| {
         let millis = browser.run(CLICK_TO_FRAME).as_u64().unwrap();
-        act(&mut browser, "#undo", "", "Undone");
+        click_and_expect_status(&mut browser, "#undo", "", "Undone");
         millis
     });
     millis.sort_unstable();

@@ -128,7 +128,7 @@ fn text_report(name: &str, model: Model, history: &History, verdict: &Verdict, m
     let summary = format!("{}, {operations} operations", model.name());
     match verdict {
         Verdict::Ok { layer, .. } => format!("{name}: ok ({summary}, {layer}, {micros} us)\n"),
-        Verdict::Unknown { why } => format!("{name}: undecided ({summary}, {micros} us): {why}\n"),
+        Verdict::Unknown { reason } => format!("{name}: undecided ({summary}, {micros} us): {reason}\n"),
         Verdict::Illegal(illegal) => {
             let picture = picture::draw(history, &illegal.operations);
             let picture: String = picture.lines().map(|line| format!("    {line}\n")).collect();
@@ -151,14 +151,14 @@ fn json_report(name: &str, model: Model, history: &History, verdict: &Verdict, m
             object["verdict"] = "ok".into();
             object["layer"] = layer.to_string().into();
         }
-        Verdict::Unknown { why } => {
+        Verdict::Unknown { reason } => {
             object["verdict"] = "undecided".into();
-            object["why"] = why.as_str().into();
+            object["why"] = reason.as_str().into();
         }
         Verdict::Illegal(illegal) => {
             object["verdict"] = "illegal".into();
             object["layer"] = illegal.layer.to_string().into();
-            object["why"] = illegal.why.as_str().into();
+            object["why"] = illegal.reason.as_str().into();
             object["contradiction"] = illegal.operations.clone().into();
         }
     }

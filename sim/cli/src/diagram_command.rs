@@ -47,11 +47,12 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     let verdict = match diagram.verdict.oracle {
         Some(oracle) => format!("VIOLATION of {oracle}: {}", diagram.verdict.text),
         None => {
-            let idle = diagram.lines.iter().find_map(|line| Some((line.number, line.no_effect?)));
-            idle.filter(|_| !diagram.is_generated)
-                .map_or("ok".to_string(), |(number, why)| format!("ok, but line {number} has no effect: {why}"))
+            let ineffective_line = diagram.lines.iter().find_map(|line| Some((line.number, line.no_effect?)));
+            ineffective_line
+                .filter(|_| !diagram.is_generated)
+                .map_or("ok".to_string(), |(number, reason)| format!("ok, but line {number} has no effect: {reason}"))
         }
     };
-    let left_out = diagram.left_out.map_or(String::new(), |text| format!("  {text}\n"));
-    Ok(format!("{name}: {verdict}\n  diagram saved as {output}\n{left_out}"))
+    let omission_notice = diagram.left_out.map_or(String::new(), |text| format!("  {text}\n"));
+    Ok(format!("{name}: {verdict}\n  diagram saved as {output}\n{omission_notice}"))
 }

@@ -33,6 +33,7 @@ impl FailureSaver {
         Self { dir: dir.to_path_buf(), source_name, shrinks_left, shrunk_properties: BTreeSet::new() }
     }
 
+    /// Saves the scenario of a failed run, and a shrunk scenario if this is the first failure of its property.
     pub fn save(&mut self, failure: &FailedRun) -> Result<ViolationRecord, String> {
         let FailedRun { seed, scenario, violation } = failure;
         let found_by = format!("{} seed {seed}", self.source_name);
@@ -51,7 +52,7 @@ impl FailureSaver {
 }
 
 fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
-    // Nondeterminism may not show again.
+    // The failure may not happen again if it was caused by nondeterminism.
     let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut workloads::new_world()) else {
         return Ok(None);
     };

@@ -22,12 +22,13 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
-        // The following oracles are checked only in seeds with the fault or the operator's request that they judge.
+        // The following oracles are checked only in seeds that contain the fault or the operator's request that they
+        // are about.
         Oracle::Restore | Oracle::Copies => 3.0,
         Oracle::Lifecycle => 5.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 0.6,
-        // Only people write assertions.
+        // Assertions occur only in handwritten scenarios, never in generated ones.
         Oracle::Assertion => 0.0,
         _ => 70.0,
     }

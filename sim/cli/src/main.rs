@@ -79,8 +79,8 @@ enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the situations,
-    /// counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
+    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the coverage
+    /// points, counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
     /// everything was reached
     Covers {
         /// The JSON reports to read
@@ -104,7 +104,7 @@ enum Command {
     },
     /// Reduce a failing scenario to the smallest one that fails in the same way
     Shrink(ShrinkArgs),
-    /// Explain the run of a scenario file or a seed in words: which lines mattered, what happened, what went wrong
+    /// Print a timeline of the run of a scenario file or a seed: which lines mattered, what happened, what went wrong
     Explain {
         /// The scenario file
         #[arg(required_unless_present = "seed")]
@@ -121,12 +121,12 @@ enum Command {
     Check(CheckArgs),
     /// Draw the run of a scenario file or a seed as an HTML page
     Diagram(DiagramArgs),
-    /// Open a run in the browser, and change it by clicks: crash members, drop messages, shrink, save
+    /// Open a run in the browser and edit it interactively: crash members, drop messages, shrink, save
     Play(play::PlayArgs),
     /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
     #[command(alias = "planted")]
     Mutants(MutantsArgs),
-    /// List the oracles, faults, counters and situations
+    /// List the oracles, faults, counters and coverage points
     List,
 }
 
@@ -177,14 +177,16 @@ fn main() -> ExitCode {
     }))
 }
 
-/// `clap` has only one heading for all commands.
+/// Lists the commands for maintainers under a heading of their own. This needs a custom help template, because `clap`
+/// has only one heading for all commands.
 fn with_grouped_help(root: clap::Command) -> clap::Command {
     const FOR_MAINTAINERS: [&str; 4] = ["merge", "covers", "failover", "mutants"];
     let style = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {
-        let commands =
-            root.get_subcommands().filter(|it| FOR_MAINTAINERS.contains(&it.get_name()) == is_for_maintainers);
+        let commands = root
+            .get_subcommands()
+            .filter(|command| FOR_MAINTAINERS.contains(&command.get_name()) == is_for_maintainers);
         let group = clap::Command::new("sim").subcommands(commands.cloned()).disable_help_subcommand(true);
         template +=
             &format!("\n{style}{heading}:{style:#}\n{}", group.help_template("{subcommands}").render_help().ansi());
@@ -223,13 +225,13 @@ fn json(summary: &Summary) -> String {
 fn read(file: &Path) -> Result<Scenario, String> {
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let scenario: Scenario = text.parse().map_err(|error| format!("{}: {error}", file.display()))?;
-    // The parser does not know what runs count.
+    // The parser does not know the names of the counters and coverage points, so they are checked here.
     let is_known = |name: &str| {
         Counter::ALL.iter().any(|counter| counter.name() == name) || coverage::all().any(|(known, _)| known == name)
     };
     if let Some((name, _)) = scenario.reaches.iter().find(|(name, _)| !is_known(name)) {
-        let why = "is no situation and no counter; `sim list` prints their names";
-        return Err(format!("{}: in the line `reaches`, {name} {why}", file.display()));
+        let problem = "is no situation and no counter; `sim list` prints their names";
+        return Err(format!("{}: in the line `reaches`, {name} {problem}", file.display()));
     }
     Ok(scenario)
 }
@@ -266,8 +268,8 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
 }
 
 fn check(args: &CheckArgs) -> Result<u8, String> {
-    let checked = check_command::check(args, &print)?;
-    Ok(match (checked.illegal, checked.undecided) {
+    let counts = check_command::check(args, &print)?;
+    Ok(match (counts.illegal, counts.undecided) {
         (1.., _) => EXIT_VIOLATION,
         (0, 1..) => EXIT_INCOMPLETE,
         (0, 0) => EXIT_OK,
@@ -277,7 +279,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 /// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
-/// Narrates the run in prose. With `events`, prints every event instead, followed by the run's report.
+/// Prints a timeline of the run. With `events`, prints every event instead, followed by the run's report.
 fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bool) -> Result<u8, String> {
     let period = period.period()?;
     let (name, scenario) = seed.load(file)?;
@@ -293,18 +295,18 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
         print(&report::run(&name, &scenario, &outcome));
         outcome
     } else {
-        let story = narrate(&mut workloads::new_world(), &name, &scenario, period.clone());
-        let end = story.outcome.end_time.0;
+        let explanation = narrate(&mut workloads::new_world(), &name, &scenario, period.clone());
+        let end = explanation.outcome.end_time.0;
         if period.is_some_and(|period| period.start > end) {
             return Err(format!("--from is later than the end of the run, which is at {}ms", end / 1_000_000));
         }
-        print(&story.text);
-        if let Some(untold) = story.untold {
-            let millis = [untold.start / 1_000_000, untold.end.div_ceil(1_000_000)];
+        print(&explanation.text);
+        if let Some(omitted_period) = explanation.suggested_period {
+            let millis = [omitted_period.start / 1_000_000, omitted_period.end.div_ceil(1_000_000)];
             let [from, to] = millis.map(|millis| format!("{}.{:03}s", millis / 1000, millis % 1000));
             print(&format!("\nDetails of a period: sim explain {} --from {from} --to {to}\n", seed.arguments(file)));
         }
-        story.outcome
+        explanation.outcome
     };
     let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
     let Some(mismatch) = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line) else {
@@ -334,16 +336,16 @@ fn merge(files: &[PathBuf]) -> Result<u8, String> {
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
     let reports = read_reports(files)?;
     let (shares, reaches_floors) = floors::table(&reports);
-    let (pairs, have_pairs_met) = pairs::table(&reports);
+    let (pairs, covers_all_pairs) = pairs::table(&reports);
     print(&(shares + &pairs));
     let missed = report::uncovered(&reports);
-    for (name, about) in &missed {
-        print(&format!("never reached: {name:<24}{}\n", about.trim()));
+    for (name, description) in &missed {
+        print(&format!("never reached: {name:<24}{}\n", description.trim()));
     }
     if missed.is_empty() {
         print("every situation and every counter was reached\n");
     }
-    Ok(if missed.is_empty() && reaches_floors && have_pairs_met { EXIT_OK } else { EXIT_VIOLATION })
+    Ok(if missed.is_empty() && reaches_floors && covers_all_pairs { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn list() -> String {
@@ -363,8 +365,8 @@ fn list() -> String {
         }
     }
     text += "coverage goals\n";
-    for (name, about) in coverage::all() {
-        text += &format!("  {name:<29} {}\n", about.trim());
+    for (name, description) in coverage::all() {
+        text += &format!("  {name:<29} {}\n", description.trim());
     }
     text
 }

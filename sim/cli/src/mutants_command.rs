@@ -38,14 +38,14 @@ pub struct MutantsArgs {
     /// A hexadecimal number, such as a commit hash, that determines which bugs `--sample` selects
     #[arg(long, value_name = "HEX", value_parser = parse_key, requires = "sample")]
     by: Option<u64>,
-    /// How many campaigns must find each bug. Each starts at another seed
+    /// How many campaigns must find each bug. Each starts at a different seed
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
     #[arg(conflicts_with_all = ["check", "refinement"])]
     campaigns: u8,
 }
 
-/// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
-/// instead of a bug; the result is also false if such a change caused a violation.
+/// Applies the mutants, and searches for each. Returns whether every bug was found. Some specs describe a harmless
+/// change instead of a bug; the result is also false if such a change caused a violation.
 pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let mut specs = mutants::load(&args.dir, root, &args.names)?;
@@ -57,8 +57,9 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         return Ok(true);
     }
     let files = if args.regressions { mutants::scenario_files(root)? } else { BTreeMap::new() };
-    let is_sought = |spec: &Spec| if args.regressions { files.contains_key(&spec.name) } else { spec.seeds.is_some() };
-    if let Some(Spec { name, .. }) = specs.iter().find(|spec| !args.names.is_empty() && !is_sought(spec)) {
+    let is_checkable =
+        |spec: &Spec| if args.regressions { files.contains_key(&spec.name) } else { spec.seeds.is_some() };
+    if let Some(Spec { name, .. }) = specs.iter().find(|spec| !args.names.is_empty() && !is_checkable(spec)) {
         return Err(match args.regressions {
             true => format!("{name} has no regression scenario: there is no scenarios/*/{name}.ios"),
             false => {
@@ -66,7 +67,7 @@ pub fn mutants(args: &MutantsArgs, print: &dyn Fn(&str)) -> Result<bool, String>
             }
         });
     }
-    specs.retain(is_sought);
+    specs.retain(is_checkable);
     let specs = match (args.sample, args.by) {
         (Some(count), Some(key)) => mutants::sample(specs, count, key),
         _ => specs,
@@ -89,24 +90,28 @@ fn check_regressions(
     bench: &Bench,
     specs: &[Spec],
     files: &BTreeMap<String, PathBuf>,
-    renews: bool,
+    should_renew: bool,
     print: &dyn Fn(&str),
 ) -> Result<bool, String> {
     let check = |simulator: &Simulator| {
         let name = &simulator.spec.name;
         let file = &files[&simulator.spec.name];
         Ok(match simulator.check_regression(file)? {
-            Err(why) if renews => match simulator.renew_regression(file)? {
+            Err(problem) if should_renew => match simulator.renew_regression(file)? {
                 Some(oracle) => Ok(format!("{oracle}, RENEWED; check that its comment is still true")),
-                None => Err(format!("{why}, and no seed gives a new regression scenario; write one by hand")),
+                None => Err(format!("{problem}, and no seed gives a new regression scenario; write one by hand")),
             },
-            verdict => verdict.map_err(|why| format!("{why}; try: sim mutants --regressions --renew {name}")),
+            verdict => verdict.map_err(|problem| format!("{problem}; try: sim mutants --regressions --renew {name}")),
         })
     };
     let mut passed = 0;
     bench.for_each(specs, check, |spec, verdict| {
         passed += usize::from(verdict.is_ok());
-        print(&format!("{}: {}\n", files[&spec.name].display(), verdict.unwrap_or_else(|why| format!("WRONG: {why}"))));
+        print(&format!(
+            "{}: {}\n",
+            files[&spec.name].display(),
+            verdict.unwrap_or_else(|problem| format!("WRONG: {problem}"))
+        ));
         Ok(())
     })?;
     print(&format!("{passed} of {} regression scenarios fail with their bug and pass without it\n", specs.len()));
@@ -126,7 +131,7 @@ fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Resu
     Ok(all_passed)
 }
 
-/// Runs the campaigns of all specs. Prints each result at once, because all of them take a long time.
+/// Runs the campaigns of all specs. Prints each result as soon as it is known, because the whole run takes a long time.
 fn run_trials(
     args: &MutantsArgs,
     bench: &Bench,

@@ -56,8 +56,8 @@ const PROPERTIES: [(Oracle, &str); 4] = [
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, run_arguments: &str) -> String {
     let mut text = format!(
         "{name}: {} and {}, for {}.{:03} s of simulated time\n",
-        counted(scenario.cluster.nodes.into(), "member", "members"),
-        counted(scenario.cluster.clients.into(), "client", "clients"),
+        format_count(scenario.cluster.nodes.into(), "member", "members"),
+        format_count(scenario.cluster.clients.into(), "client", "clients"),
         outcome.end_time.0 / 1_000_000_000,
         outcome.end_time.0 / 1_000_000 % 1000,
     );
@@ -83,12 +83,12 @@ fn section(title: &str, rows: &[String]) -> String {
     titles.zip(rows).map(|(title, row)| format!("{title:<7} {row}\n")).collect()
 }
 
-/// The faults, and what cluster and clients did, in one run or in a sweep.
+/// Describes the faults and the activity of the cluster and its clients, in one run or in a sweep.
 pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
     let list = |items: &[CounterGroup], if_empty: &str| {
         let phrases = items.iter().filter_map(|(counters, singular, plural)| {
             let count = counters.iter().map(|counter| count_of(*counter)).sum();
-            (count > 0).then(|| counted(count, singular, plural))
+            (count > 0).then(|| format_count(count, singular, plural))
         });
         Some(phrases.collect::<Vec<_>>().join(", "))
             .filter(|list| !list.is_empty())
@@ -111,29 +111,31 @@ pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
 }
 
 fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
-    let answered = count_of(Counter::AllAnswered);
+    let replied = count_of(Counter::AllAnswered);
     let not_done = count_of(Counter::AllNotDone);
-    // This includes what is pending when its client crashes or the run ends.
-    let unknown = operations.saturating_sub(answered + not_done);
+    // This includes operations that are still pending when their client crashes or the run ends.
+    let unknown = operations.saturating_sub(replied + not_done);
     format!(
-        "{}: {answered} answered, {not_done} not done, {unknown} with an unknown outcome; {}",
-        counted(operations, "operation", "operations"),
-        counted(count_of(Counter::Retries), "retry", "retries")
+        "{}: {replied} answered, {not_done} not done, {unknown} with an unknown outcome; {}",
+        format_count(operations, "operation", "operations"),
+        format_count(count_of(Counter::Retries), "retry", "retries")
     )
 }
 
 fn describe_checks(outcome: &Outcome) -> Vec<String> {
     let property_count = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
-    let checks = counted(outcome.checks.total(), "check", "checks");
-    let properties = counted(property_count, "property", "properties");
+    let checks = format_count(outcome.checks.total(), "check", "checks");
+    let properties = format_count(property_count, "property", "properties");
     // The checker may have failed to decide whether the history is linearizable.
     let is_undecided = outcome.counters.get(Counter::Undecided) > 0;
     let is_checked = |oracle| outcome.checks.get(oracle) > 0 && !(is_undecided && oracle == Oracle::Linearizability);
-    let named: Vec<&str> = PROPERTIES.iter().filter(|(oracle, _)| is_checked(*oracle)).map(|it| it.1).collect();
-    let total = format!("{checks} of {properties} in {}", counted(outcome.events, "event", "events"));
+    let named: Vec<&str> =
+        PROPERTIES.iter().filter(|(oracle, _)| is_checked(*oracle)).map(|property| property.1).collect();
+    let total = format!("{checks} of {properties} in {}", format_count(outcome.events, "event", "events"));
     if named.is_empty() { vec![total] } else { vec![format!("{total}, among them whether"), named.join(", ")] }
 }
 
-fn counted(count: u64, singular: &str, plural: &str) -> String {
+/// Formats a count with its noun, such as "1 crash" or "2 crashes".
+fn format_count(count: u64, singular: &str, plural: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
 }

@@ -15,7 +15,7 @@ use std::{
     ops::Range,
 };
 
-/// The name of the counter for [`Campaign::runs_with_idle_lines`].
+/// The name of the counter of runs in which a line of the scenario had no effect ([`Campaign::runs_with_idle_lines`]).
 pub const IDLE_RUNS: &str = "runs_with_idle_lines";
 const ACTION_PREFIX: &str = "action_";
 const OUTSIDE_PREFIX: &str = "outside_";
@@ -27,16 +27,16 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     for (position, line) in scenario.plan.iter().enumerate() {
         // Every line of the plan is listed, even a line that had no effect. The list stays short, because the generated
         // workload is not part of the plan.
-        let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
-        writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
+        let status = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
+        writeln!(text, "  {status} {line}").expect("writing to a string cannot fail");
     }
     for (position, entry) in scenario.overrides.iter().enumerate() {
-        let mark = if outcome.overrides_used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
-        writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
+        let status = if outcome.overrides_used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
+        writeln!(text, "  {status} {entry}").expect("writing to a string cannot fail");
     }
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
-    let situations: Vec<String> = outcome.coverage.names().filter(|name| !name.contains('=')).collect();
-    text += &format!("reaches {}\n", situations.join(" "));
+    let coverage_points: Vec<String> = outcome.coverage.names().filter(|name| !name.contains('=')).collect();
+    text += &format!("reaches {}\n", coverage_points.join(" "));
     let verdict = match &outcome.violation {
         None => "ok".to_string(),
         Some(violation) => format!("VIOLATION of {violation}"),
@@ -140,8 +140,8 @@ pub struct Summary {
     /// `refinement` adds `action_NAME` for each action of the proved model. It also adds `outside_REASON`, which counts
     /// the runs, events or reads that the model does not cover for that reason.
     pub counters: BTreeMap<String, u64>,
-    /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::CoveragePoint`].
-    /// Also the number of runs in which two features met, as `ONE+OTHER`.
+    /// The number of runs that reached each [`iosdb_sim::internals::coverage::CoveragePoint`], by its name. Also the
+    /// number of runs in which two features occurred together, under the key `FIRST+SECOND`.
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
     /// Histograms of the times of failovers, in hundredths of an election timeout.
@@ -243,13 +243,13 @@ impl Summary {
         if self.seeds != other.seeds {
             return Err(format!("seeds {} and {} are different campaigns", self.seeds, other.seeds));
         }
-        let (mine, my_total) = parse_shards(&self.shard)?;
-        let (theirs, their_total) = parse_shards(&other.shard)?;
-        if my_total != their_total {
+        let (own_shards, own_total) = parse_shards(&self.shard)?;
+        let (other_shards, other_total) = parse_shards(&other.shard)?;
+        if own_total != other_total {
             return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
         }
-        let all: Vec<String> = mine.iter().chain(&theirs).map(u64::to_string).collect();
-        self.shard = format!("{}/{my_total}", all.join("+"));
+        let all: Vec<String> = own_shards.iter().chain(&other_shards).map(u64::to_string).collect();
+        self.shard = format!("{}/{own_total}", all.join("+"));
         self.wall_s = self.wall_s.max(other.wall_s);
         self.add_results(&other)
     }
@@ -260,9 +260,9 @@ impl Summary {
         self.operations += other.operations;
         self.violations.extend(other.violations.iter().cloned());
         self.failovers.merge(&other.failovers);
-        for (mine, theirs) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
-            for (name, count) in theirs {
-                *mine.entry(name.clone()).or_default() += count;
+        for (own_counts, other_counts) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
+            for (name, count) in other_counts {
+                *own_counts.entry(name.clone()).or_default() += count;
             }
         }
         self.digest = format!("{:016x}", parse_digest(&self.digest)?.wrapping_add(parse_digest(&other.digest)?));
@@ -279,6 +279,7 @@ impl Summary {
         self.counters.get(name).copied().unwrap_or(0)
     }
 
+    /// The tables of all counters, for the verbose report.
     fn tables(&self) -> String {
         let count = |name: &str| self.count(name);
         let mut text = String::new();
@@ -375,17 +376,18 @@ fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
 }
 
 /// The coverage goals, counters and actions of the model that no run in these reports has reached, with their
-/// descriptions.
+/// descriptions. The coverage points in `LIFETIMES` must also be reached in a report of long runs, in which the oracle
+/// `leak` was checked. They are listed as `long:NAME` otherwise.
 pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let counters = Counter::ALL.iter().filter(|counter| counter.should_occur());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
     let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
     let long_reports = || reports.iter().filter(|report| report.checked_percent(Oracle::Leak) > 0.0);
-    let never_ends = |mark: &coverage::CoveragePoint| {
-        long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0))
+    let is_missed_by_long_runs = |point: &coverage::CoveragePoint| {
+        long_reports().all(|report| report.marks.get(point.name()).is_none_or(|runs| *runs == 0))
     };
-    let lifetimes = coverage::LIFETIMES.into_iter().filter(never_ends);
-    let lifetimes = lifetimes.map(|mark| (format!("long:{}", mark.name()), mark.about()));
+    let lifetimes = coverage::LIFETIMES.into_iter().filter(is_missed_by_long_runs);
+    let lifetimes = lifetimes.map(|point| (format!("long:{}", point.name()), point.about()));
     coverage::all()
         .chain(counters)
         .chain(actions)
@@ -446,8 +448,8 @@ mod tests {
         let sweep = Sweep { source: iosdb_sim::internals::Profile::Calm.into(), seeds: 0..9, shard, jobs: 1 };
         let campaign = sweep.run(&|| FakeRunner, &|| false, &|_| {});
         let scenario = format!("seed-{}.ios", shard.index);
-        let violated = ViolationRecord { seed: shard.index, oracle: "window".into(), scenario, small: None };
-        Summary::new(&campaign, &sweep.seeds, shard, 2.0, vec![violated])
+        let violation = ViolationRecord { seed: shard.index, oracle: "window".into(), scenario, small: None };
+        Summary::new(&campaign, &sweep.seeds, shard, 2.0, vec![violation])
     }
 
     #[test]

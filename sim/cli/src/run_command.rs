@@ -38,7 +38,7 @@ const CHUNK_SEEDS: u64 = 1000;
 /// A sweep of more seeds takes long in an unoptimized build: a hundred seeds of the default profile need about half a
 /// minute of CPU time.
 const UNOPTIMIZED_SEEDS_MAX: u64 = 100;
-/// A drawn seed is below this, so that it is easy to type.
+/// The upper bound of a randomly chosen seed. It is small, so that the seed is easy to type.
 const RANDOM_SEEDS: u64 = 1_000_000;
 
 #[derive(Args)]
@@ -106,7 +106,7 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
     }
 }
 
-/// Prints the seed at once, so that a run which never ends can be repeated too.
+/// Chooses a random seed. Prints the seed before the run starts, so that even a run that hangs can be repeated.
 fn generate_seed() -> u64 {
     let seed = RandomState::new().hash_one(0) % RANDOM_SEEDS;
     eprintln!("sim: drew --seed {seed}");
@@ -276,7 +276,7 @@ fn run_resumable(
     for chunk in sweep.chunks(CHUNK_SEEDS) {
         let empty_report = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
         if let Some(saved) =
-            saved_chunks.iter().find(|it| it.seeds == empty_report.seeds && it.shard == empty_report.shard)
+            saved_chunks.iter().find(|report| report.seeds == empty_report.seeds && report.shard == empty_report.shard)
         {
             progress.bar.inc(saved.clusters);
             sum.append(saved)?;
@@ -326,5 +326,5 @@ fn shard(text: &str) -> Result<Shard, String> {
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    iosdb_core::units::duration(text).map(|span| Duration::from_nanos(span.0)).map_err(|error| error.to_string())
+    iosdb_core::units::duration(text).map(|nanos| Duration::from_nanos(nanos.0)).map_err(|error| error.to_string())
 }

@@ -32,10 +32,13 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     let shrunk = shrink(&scenario, args.budget, &mut workloads::new_world())
         .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;
     eprint!("{}", describe(&shrunk));
-    // A comment in the shrunk scenario (its "story") names the original file. The directory is left out, because it
-    // would mean nothing to later readers.
-    let origin =
-        args.file.as_ref().and_then(|file| file.file_name()).map_or(name.as_str().into(), |it| it.to_string_lossy());
+    // A comment in the shrunk scenario names the original file. The directory is left out, because it would mean
+    // nothing to later readers.
+    let origin = args
+        .file
+        .as_ref()
+        .and_then(|file| file.file_name())
+        .map_or(name.as_str().into(), |file_name| file_name.to_string_lossy());
     let text = shrunk.scenario.with_explanation(&shrunk.explanation(&origin));
     let Some(out) = &args.output else {
         print(&text);

@@ -35,7 +35,7 @@ pub struct PeriodArgs {
 }
 
 impl PeriodArgs {
-    /// In nanoseconds; `None` if neither option is given.
+    /// The selected period in nanoseconds, or `None` if neither option is given.
     pub fn period(&self) -> Result<Option<Range<u64>>, String> {
         let period = self.from.unwrap_or(0)..self.to.unwrap_or(u64::MAX).saturating_add(1);
         if period.is_empty() {
@@ -46,18 +46,18 @@ impl PeriodArgs {
 }
 
 fn parse_time(text: &str) -> Result<u64, String> {
-    iosdb_core::units::duration(text).map(|span| span.0).map_err(|error| error.to_string())
+    iosdb_core::units::duration(text).map(|nanos| nanos.0).map_err(|error| error.to_string())
 }
 
 impl SeedArgs {
     /// The arguments that select the same scenario again.
     pub fn arguments(&self, file: Option<&Path>) -> String {
-        let words = [
+        let parts = [
             file.map(|file| file.display().to_string()),
             self.seed.map(|seed| format!("--seed {seed}")),
             self.profile.map(|profile| format!("--profile {}", profile.name())),
         ];
-        words.into_iter().flatten().collect::<Vec<_>>().join(" ")
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
     /// The scenario, and its name for reports.
@@ -79,10 +79,11 @@ pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
     (format!("{} seed {seed}", profile.of_seed(seed).name()), generate(&workloads::registry(), profile, seed))
 }
 
-/// Runs a scenario, and returns its text with the `expect` line that a replay meets.
+/// Runs a scenario, and returns its text with an `expect` line that matches the outcome, so that a replay succeeds.
 pub fn with_verdict(scenario: Scenario) -> String {
     let violation = run_catching_panics(&mut workloads::run, &scenario).violation;
-    Scenario { expect: violation.map_or(Expect::Ok, |it| Expect::Violation(it.oracle)), ..scenario }.to_string()
+    Scenario { expect: violation.map_or(Expect::Ok, |violation| Expect::Violation(violation.oracle)), ..scenario }
+        .to_string()
 }
 
 #[cfg(test)]

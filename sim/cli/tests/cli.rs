@@ -20,9 +20,10 @@ fn check(dir: &Path, args: &[&str], code: i32, expected: &str) -> String {
     text
 }
 
-/// After a change to the generator or the protocol, this test may ask for another seed in the README and in `.ci/run`.
+/// Checks that the README's example seed has interesting faults. After a change to the generator or the protocol, the
+/// README and `.ci/run` may need another seed.
 #[test]
-fn the_seed_of_the_readme_is_worth_showing() {
+fn the_seed_in_the_readme_has_faults_and_serves_most_operations() {
     let (_, rest) = README.split_once(" --seed ").unwrap();
     let dir = tempfile::tempdir().unwrap();
     let seed = rest.lines().next().unwrap();
@@ -150,7 +151,7 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
     std::fs::write(dir.join("bad.json"), "{}").unwrap();
     check(dir, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
-    // If a report has reached every situation, the command lists none.
+    // If a report has reached every coverage point, the command lists none.
     let text = std::fs::read_to_string(dir.join("service.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
     for key in ["marks", "counters"] {
@@ -158,12 +159,12 @@ fn coverage_points_that_no_report_has_reached_are_listed() {
     }
     std::fs::write(dir.join("all.json"), all.to_string()).unwrap();
     check(dir, &["covers", "all.json"], 0, "every situation and every counter was reached");
-    let mut apart = all.clone();
-    apart["marks"]["rot+undo"] = 0.into();
-    std::fs::write(dir.join("apart.json"), apart.to_string()).unwrap();
+    let mut incomplete = all.clone();
+    incomplete["marks"]["rot+undo"] = 0.into();
+    std::fs::write(dir.join("apart.json"), incomplete.to_string()).unwrap();
     check(dir, &["covers", "apart.json"], 1, "never met: rot+undo");
-    apart["marks"]["limit_reached:debt_work"] = 0.into();
-    std::fs::write(dir.join("below.json"), apart.to_string()).unwrap();
+    incomplete["marks"]["limit_reached:debt_work"] = 0.into();
+    std::fs::write(dir.join("below.json"), incomplete.to_string()).unwrap();
     check(dir, &["covers", "below.json"], 1, "no seed crosses core/node/src/limits.rs debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(dir.join("rare.json"), all.to_string()).unwrap();
@@ -241,7 +242,7 @@ fn overview_is_short_and_its_suggested_commands_work() {
 }
 
 #[test]
-fn what_show_prints_replays_with_the_verdict_and_digest_of_its_seed() {
+fn the_output_of_show_replays_with_the_verdict_and_digest_of_its_seed() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let verdict = |arguments: &[&str]| check(dir, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
@@ -260,8 +261,8 @@ fn commands_accept_a_seed_instead_of_a_file() {
     let dir = dir.path();
     let scenario = check(dir, &["show", "--seed", "42"], 0, "ios-scenario 1");
     std::fs::write(dir.join("protocol seed 42"), scenario).unwrap();
-    let story = check(dir, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
-    assert_eq!(story.as_bytes(), sim(dir, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
+    let explanation = check(dir, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
+    assert_eq!(explanation.as_bytes(), sim(dir, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
     check(dir, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
     check(dir, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
     check(dir, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
@@ -402,7 +403,7 @@ fn a_summary_counts_the_operations_of_all_clients() {
         for seeds in ["--seed=1", "--seeds=1..2"] {
             let summary = check(dir.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
             let line = summary.lines().find(|line| line.starts_with("clients")).unwrap();
-            let numbers: Vec<u64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
+            let numbers: Vec<u64> = line.split(' ').filter_map(|token| token.parse().ok()).collect();
             assert_eq!(numbers[0], numbers[1..4].iter().sum::<u64>(), "{line}");
             assert!(numbers[1] > 20, "{clients}: {line}");
         }
@@ -415,9 +416,9 @@ fn a_seed_is_generated_and_repeats_its_run() {
     std::fs::write(dir.path().join("a.ios"), "run 100ms\nliveness off").unwrap();
     let run = |seed: &[&str]| sim(dir.path(), &[&["--scenario", "a.ios"], seed].concat());
     let seeds = [&[][..], &["--seed"], &["--seed"]].map(|seed| {
-        let drawn = run(seed);
-        let seed = String::from_utf8(drawn.stderr).unwrap().replace("sim: drew --seed ", "");
-        assert!(drawn.status.success() && drawn.stdout == run(&["--seed", seed.trim()]).stdout, "{seed}");
+        let first_run = run(seed);
+        let seed = String::from_utf8(first_run.stderr).unwrap().replace("sim: drew --seed ", "");
+        assert!(first_run.status.success() && first_run.stdout == run(&["--seed", seed.trim()]).stdout, "{seed}");
         seed
     });
     assert!(seeds.iter().any(|seed| *seed != seeds[0]));
@@ -503,17 +504,19 @@ fn output_in_docs_matches_real_runs() {
     assert_eq!(runs, 1);
 }
 
-/// `ios quorum --scenario` has written the file. For its layout, `ios quorum` says 33, 63 and 103 ms.
+/// `tests/rehearsal.ios` was generated by `ios quorum --scenario`. For its layout, `ios quorum` predicts write
+/// latencies of 33, 63 and 103 ms.
 #[test]
 #[ignore = "nightly"]
 fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
     let text = check(Path::new(env!("CARGO_MANIFEST_DIR")), &["replay", "tests/rehearsal.ios"], 0, "as expected");
     let times = |row: &str| -> Vec<u64> {
         let line = text.lines().find_map(|line| line.trim_start().strip_prefix(row)).expect(&text);
-        line.split(' ').filter_map(|word| word.parse().ok()).collect()
+        line.split(' ').filter_map(|token| token.parse().ok()).collect()
     };
-    let are_near = |seen: &[u64], said: &[u64]| {
-        seen.len() == said.len() && seen.iter().zip(said).all(|(seen, said)| seen.abs_diff(*said) <= 2)
+    let are_near = |measured: &[u64], predicted: &[u64]| {
+        measured.len() == predicted.len()
+            && measured.iter().zip(predicted).all(|(measured, predicted)| measured.abs_diff(*predicted) <= 2)
     };
     assert!(are_near(&times("at first"), &[33, 63, 103]), "{text}");
     assert!(times("lose east")[0] < 250 && are_near(&times("lose east")[1..], &[71, 141]), "{text}");
@@ -522,7 +525,7 @@ fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
 }
 
 #[test]
-fn a_rehearsal_says_that_the_cluster_stops() {
+fn a_rehearsal_reports_an_outage_when_the_quorum_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
                 client-network delay=10us\nworkload ops=100 reads=0% think=200ms\nat 3s crash east power for=2s\n";

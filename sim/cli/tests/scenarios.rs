@@ -27,7 +27,7 @@ fn new_world() -> World {
 }
 
 /// The scenario files in the directories of `scenarios/`, except `failing`, which is not committed.
-fn committed() -> Vec<PathBuf> {
+fn committed_scenarios() -> Vec<PathBuf> {
     let list = |dir: PathBuf| {
         let entries = fs::read_dir(&dir).unwrap_or_else(|_| panic!("move {} into a directory", dir.display()));
         entries.map(|entry| entry.expect("a directory can be read").path())
@@ -45,34 +45,39 @@ fn is_in_gallery(file: &Path) -> bool {
     file.parent().is_some_and(|directory| directory.ends_with("gallery"))
 }
 
-fn is_failure(file: &Path) -> bool {
+/// Whether the scenario must fail. Each such scenario has a passing counterpart, `NAME.fixed.ios`, that differs in one
+/// line.
+fn must_fail(file: &Path) -> bool {
     is_in_gallery(file) && !file.to_string_lossy().ends_with(".fixed.ios")
 }
 
 #[test]
-fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
-    let failures: Vec<PathBuf> = committed().into_iter().filter(|file| is_failure(file)).collect();
+fn each_failure_of_the_gallery_has_a_fixed_version_and_its_cause_survives_shrinking() {
+    let failures: Vec<PathBuf> = committed_scenarios().into_iter().filter(|file| must_fail(file)).collect();
     assert!(failures.len() >= 6);
     for file in failures {
-        let [failing, twin] = [file.clone(), file.with_extension("fixed.ios")].map(|file| {
+        let [failing, fixed] = [file.clone(), file.with_extension("fixed.ios")].map(|file| {
             let text = fs::read_to_string(file).expect("a failure has a twin");
-            // The first line after the comment is the verdict.
+            // Skips the comment, and the `expect` line that follows it.
             text.lines().filter(|line| !line.starts_with('#')).skip(1).map(String::from).collect::<Vec<_>>()
         });
-        let differences: Vec<_> = failing.iter().zip(&twin).filter(|(one, other)| one != other).collect();
-        assert_eq!((differences.len(), failing.len()), (1, twin.len()), "{}", file.display());
+        let differences: Vec<_> = failing.iter().zip(&fixed).filter(|(left, right)| left != right).collect();
+        assert_eq!((differences.len(), failing.len()), (1, fixed.len()), "{}", file.display());
         let world = &mut new_world();
         let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
-        let story = narrate(world, "shrunk", &shrunk.scenario, None).text;
-        assert!(story.contains(&format!("\n    {}\n", differences[0].0)), "the cause does not matter:\n{story}");
+        let explanation = narrate(world, "shrunk", &shrunk.scenario, None).text;
+        assert!(
+            explanation.contains(&format!("\n    {}\n", differences[0].0)),
+            "the cause does not matter:\n{explanation}"
+        );
     }
 }
 
 #[test]
-fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
+fn the_short_scenarios_of_the_reference_fail_when_their_assertion_is_falsified() {
     let watch = include_str!("../../../scenarios/clients/watch-misses-nothing-across-a-failover.ios");
     let holder = include_str!("../../../scenarios/leases/key-of-a-dead-holder-expires.ios");
-    for (text, claim, reversed) in [
+    for (text, original, reversed) in [
         (watch, " | put k, b", ""),
         (holder, "expect missing", "expect c0"),
         (holder, "expect c0", "expect missing"),
@@ -81,14 +86,14 @@ fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert!(lines.len() < 10);
         assert!(include_str!("../../../docs/reference/scenarios.md").contains(&lines[1..].join("\n")));
-        let violation = new_world().run(&text.replace(claim, reversed).parse().unwrap()).violation.expect(claim);
+        let violation = new_world().run(&text.replace(original, reversed).parse().unwrap()).violation.expect(original);
         assert!(violation.oracle == Oracle::Assertion && violation.text.contains("is false"), "{violation}");
     }
 }
 
 #[test]
 fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
-    let files = committed();
+    let files = committed_scenarios();
     assert!(files.len() >= 12, "there are {} scenarios", files.len());
 
     let mut mismatches = Vec::new();
@@ -97,10 +102,10 @@ fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
         let text = fs::read_to_string(&file).expect("readable file");
         let scenario: Scenario = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(!scenario.is_generated, "{name}: remove the line `generated`, and the lines without an effect");
-        let is_twin = name.ends_with(".fixed.ios");
-        assert_eq!(scenario.expect != Expect::Ok, is_failure(&file), "{name}: only the gallery expects violations");
+        let is_fixed = name.ends_with(".fixed.ios");
+        assert_eq!(scenario.expect != Expect::Ok, must_fail(&file), "{name}: only the gallery expects violations");
         assert!(
-            is_twin || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
+            is_fixed || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
             "{name} lacks a description"
         );
         if !is_in_gallery(&file) {
@@ -109,7 +114,9 @@ fn every_committed_scenario_is_valid_and_those_of_the_gallery_pass() {
         let outcome = new_world().run(&scenario);
         let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(
-            mismatch.or_else(|| first_ineffective_line(&scenario, &outcome)).map(|why| format!("{name}: {why}")),
+            mismatch
+                .or_else(|| first_ineffective_line(&scenario, &outcome))
+                .map(|mismatch| format!("{name}: {mismatch}")),
         );
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));

@@ -21,7 +21,7 @@ pub fn limits_of(limits: GatewayLimits) -> Limits {
         refresh_batch_max: limits.refresh_batch_max,
         ended_watches_max: limits.ended_watches_max,
         work_per_turn: limits.work_per_turn,
-        // These concern one request or one connection, so faults of the cluster do not matter to them.
+        // These limits concern a single request or connection, so they do not interact with faults of the cluster.
         progress_interval: default.progress_interval,
         token_ttl: default.token_ttl,
         transaction_operations_max: default.transaction_operations_max,
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn each_method_of_the_gateway_is_a_coverage_goal() {
-        // The last three need the cluster-wide queries of a real driver.
+        // The last three methods need cluster-wide queries, which only the real driver performs.
         assert_eq!(ETCD_METHODS, &METHODS[..METHODS.len() - 3]);
     }
 }

@@ -1,4 +1,4 @@
-//! The program behind `sim/proof/check`.
+//! The binary that the script `sim/proof/check` runs.
 
 use iosdb_proof::{PROTOCOL, parser::parse, prover};
 use std::{env, process::ExitCode};

@@ -48,7 +48,7 @@ pub struct Symbol {
     pub is_ghost: bool,
     /// The symbol's meaning as an English phrase. A word in the phrase that is a parameter's name stands for the
     /// argument.
-    pub words: String,
+    pub phrase: String,
 }
 
 #[derive(Clone, Debug)]
@@ -143,14 +143,15 @@ impl Model {
         }
     }
 
-    /// The English phrase of `symbol` ([`Symbol::words`]), with `arguments` in the place of its parameters.
+    /// The English phrase of `symbol` ([`Symbol::phrase`]), with `arguments` in the place of its parameters.
     pub fn sentence(&self, symbol: SymbolId, arguments: &[String]) -> String {
-        let Symbol { parameters, words, .. } = &self.symbols[symbol];
-        let replace = |piece: &str| {
-            let word = piece.trim_end_matches(|letter: char| !letter.is_alphanumeric());
+        let Symbol { parameters, phrase, .. } = &self.symbols[symbol];
+        let replace = |fragment: &str| {
+            let word = fragment.trim_end_matches(|letter: char| !letter.is_alphanumeric());
             let position = parameters.iter().position(|parameter| self.variables[*parameter].name == word);
-            position.map_or(piece.to_owned(), |position| format!("{}{}", arguments[position], &piece[word.len()..]))
+            position
+                .map_or(fragment.to_owned(), |position| format!("{}{}", arguments[position], &fragment[word.len()..]))
         };
-        words.split_inclusive(|letter: char| !letter.is_alphanumeric()).map(replace).collect()
+        phrase.split_inclusive(|letter: char| !letter.is_alphanumeric()).map(replace).collect()
     }
 }

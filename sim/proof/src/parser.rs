@@ -161,9 +161,9 @@ impl<'a> Parser<'a> {
         let name = self.new_name()?.to_owned();
         let parameters = self.parenthesized(Self::bind)?;
         let result = if !is_state && self.take(":") { Some(self.known_sort()?) } else { None };
-        let words = self.next().strip_prefix('"').and_then(|words| words.strip_suffix('"'));
-        let words = words.ok_or(format!("expected the meaning of `{name}` in quotes"))?.to_owned();
-        self.model.symbols.push(Symbol { name, parameters, result, is_state, is_ghost, words });
+        let phrase = self.next().strip_prefix('"').and_then(|phrase| phrase.strip_suffix('"'));
+        let phrase = phrase.ok_or(format!("expected the meaning of `{name}` in quotes"))?.to_owned();
+        self.model.symbols.push(Symbol { name, parameters, result, is_state, is_ghost, phrase });
         Ok(())
     }
 
@@ -316,7 +316,8 @@ impl<'a> Parser<'a> {
             self.check_sorts(token, &parameters, &arguments)?;
             substitute(&mut formula, &parameters.into_iter().zip(arguments).collect());
             Ok(formula)
-        } else if let Some(relation) = self.symbol(token).filter(|it| self.model.symbols[*it].result.is_none()) {
+        } else if let Some(relation) = self.symbol(token).filter(|symbol| self.model.symbols[*symbol].result.is_none())
+        {
             self.next();
             Ok(Formula::Holds(relation, self.arguments(relation)?))
         } else {

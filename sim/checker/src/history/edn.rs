@@ -112,8 +112,8 @@ impl<'a> Reader<'a> {
         Ok(is_at_close)
     }
 
-    fn invalid(&self, why: String) -> HistoryError {
-        HistoryError { line: self.line, why }
+    fn invalid(&self, reason: String) -> HistoryError {
+        HistoryError { line: self.line, reason }
     }
 
     /// Consumes this many bytes and returns them. The new position must be a character boundary.
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
             // A tag, which is ignored.
             '#' => {
                 self.advance(1);
-                self.word();
+                self.token();
                 self.skip(depth + 1)?;
                 self.form(depth + 1)
             }
@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
                 self.advance(1);
                 let length = self.rest.chars().next().map_or(0, char::len_utf8);
                 let mut text = self.advance(length).to_string();
-                text.push_str(self.word());
+                text.push_str(self.token());
                 Ok(Edn::Text(text))
             }
             ']' | ')' | '}' => Err(self.invalid(format!("expected a value, found `{first}`"))),
@@ -201,8 +201,8 @@ impl<'a> Reader<'a> {
         let mut pairs = Vec::new();
         while let Some(key) = items.next() {
             let Some(value) = items.next() else {
-                let why = format!("the map has the key {} without a value", key.content());
-                return Err(HistoryError { line, why });
+                let reason = format!("the map has the key {} without a value", key.content());
+                return Err(HistoryError { line, reason });
             };
             pairs.push((key, value));
         }
@@ -229,28 +229,28 @@ impl<'a> Reader<'a> {
                 c => text.push(c),
             }
         }
-        Err(HistoryError { line: start_line, why: "a string begins here and does not end".into() })
+        Err(HistoryError { line: start_line, reason: "a string begins here and does not end".into() })
     }
 
     /// Consumes the text up to the next delimiter, and returns that text.
-    fn word(&mut self) -> &'a str {
+    fn token(&mut self) -> &'a str {
         let is_delimiter = |c: char| c.is_whitespace() || ",;\"[](){}".contains(c);
         let end = self.rest.find(is_delimiter).unwrap_or(self.rest.len());
         self.advance(end)
     }
 
     fn atom(&mut self) -> Edn {
-        let word = self.word();
-        match word {
+        let token = self.token();
+        match token {
             "nil" => Edn::Nil,
             "true" => Edn::Bool(true),
             "false" => Edn::Bool(false),
-            _ => match word.strip_prefix(':') {
+            _ => match token.strip_prefix(':') {
                 Some(name) => Edn::Keyword(name.into()),
-                None if word.trim_start_matches(['-', '+']).starts_with(|c: char| c.is_ascii_digit()) => {
-                    Edn::Number(word.into())
+                None if token.trim_start_matches(['-', '+']).starts_with(|c: char| c.is_ascii_digit()) => {
+                    Edn::Number(token.into())
                 }
-                None => Edn::Symbol(word.into()),
+                None => Edn::Symbol(token.into()),
             },
         }
     }
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn errors_report_their_line() {
         let deep = "[".repeat(100_000);
-        for (text, line, why) in [
+        for (text, line, expected) in [
             ("[1\n2", 2, "found the end"),
             ("\n]", 2, "found `]`"),
             ("[1)", 1, "found `)`"),
@@ -290,7 +290,7 @@ mod tests {
             ("#a #b", 1, "found the end"),
         ] {
             let error = read(text).unwrap_err();
-            assert!(error.line == line && error.why.contains(why), "{text:.20}: {error}");
+            assert!(error.line == line && error.reason.contains(expected), "{text:.20}: {error}");
         }
         assert!(read(&"#_ ".repeat(100_000)).is_err() && read(&"#a ".repeat(100_000)).is_err());
     }

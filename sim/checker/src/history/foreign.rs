@@ -94,7 +94,7 @@ impl Format {
 pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<(History, Model), HistoryError> {
     let unknown_format = || HistoryError {
         line: 1,
-        why: "expected lines of JSON, EDN maps, or lines of a log with `jepsen.util -`, found none of these".into(),
+        reason: "expected lines of JSON, EDN maps, or lines of a log with `jepsen.util -`, found none of these".into(),
     };
     let mut builder = Builder::default();
     match format.or_else(|| Format::detect(text)).ok_or_else(unknown_format)? {
@@ -107,7 +107,7 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
         Format::Jepsen => parse_jepsen(text, &mut builder)?,
     }
     if builder.history.operations().is_empty() {
-        return Err(HistoryError { line: 1, why: "expected operations, found none".into() });
+        return Err(HistoryError { line: 1, reason: "expected operations, found none".into() });
     }
     Ok(builder.finish(model))
 }
@@ -116,9 +116,10 @@ fn parse_jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     builder.is_jepsen_log = true;
     for (line, number) in text.lines().zip(1..) {
         let Some((_, event_text)) = line.split_once(LOG_MARKER) else { continue };
-        let invalid = |why: &str| HistoryError { line: number, why: why.into() };
+        let invalid = |reason: &str| HistoryError { line: number, reason: reason.into() };
         let mut reader = Reader::new(event_text, number);
-        let mut field = |what: &str| reader.read()?.ok_or_else(|| invalid(&format!("expected {what}, found the end")));
+        let mut field =
+            |expected: &str| reader.read()?.ok_or_else(|| invalid(&format!("expected {expected}, found the end")));
         let process = field("a process")?;
         if !matches!(process, Edn::Number(_)) {
             // Events of Jepsen itself and of its nemesis, which injects faults, are skipped.
@@ -157,8 +158,8 @@ fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
         let Some(form) = reader.read()? else { return Ok(()) };
         let line = reader.line();
         let field = |name: &str| {
-            let why = || format!("expected a map with :process, :type and :f, found {:.60}", form.content());
-            form.get(name).ok_or_else(|| HistoryError { line, why: why() })
+            let reason = || format!("expected a map with :process, :type and :f, found {:.60}", form.content());
+            form.get(name).ok_or_else(|| HistoryError { line, reason: reason() })
         };
         let process = field("process")?;
         let kind = field("type")?;
@@ -181,8 +182,8 @@ struct Event<'a> {
 }
 
 impl Event<'_> {
-    fn invalid(&self, why: String) -> HistoryError {
-        HistoryError { line: self.line, why }
+    fn invalid(&self, reason: String) -> HistoryError {
+        HistoryError { line: self.line, reason }
     }
 
     fn key(&self) -> Data {
@@ -210,7 +211,7 @@ impl Event<'_> {
         micro.collect()
     }
 
-    /// The requested operation, as a list of verbs. A verb is a single read or write; only a transaction has several.
+    /// The requested operation, as a list of commands. Only a transaction has more than one command.
     fn request(&self, function: &str) -> Result<Vec<StoreCommand>, HistoryError> {
         let key = self.key();
         Ok(vec![match function {
@@ -232,21 +233,22 @@ impl Event<'_> {
     }
 
     fn transaction(&self) -> Result<Vec<StoreCommand>, HistoryError> {
-        let verb = |(name, key, value): (&str, Data, &Edn)| match name {
+        let to_command = |(name, key, value): (&str, Data, &Edn)| match name {
             "r" | "read" => Ok(StoreCommand::Get { key }),
             "w" | "write" => Ok(StoreCommand::Put { key, value: data(value) }),
             _ => Err(self.invalid(format!("expected :r or :w, found :{name}"))),
         };
-        self.micro_operations()?.into_iter().map(verb).collect()
+        self.micro_operations()?.into_iter().map(to_command).collect()
     }
 
-    /// The answers of a completed operation, one for each verb.
-    fn answers(&self, function: &str, request: &[StoreCommand]) -> Result<Vec<CommandReply>, HistoryError> {
+    /// The replies of a completed operation, one for each command.
+    fn replies(&self, function: &str, request: &[StoreCommand]) -> Result<Vec<CommandReply>, HistoryError> {
         let read_response = |value: &Edn| match non_nil(value) {
             Some(value) => CommandReply::Value { value, metadata: None },
             None => CommandReply::Missing,
         };
-        let mismatch = |what: &str| self.invalid(format!("expected {what}, found {:.60}", self.value.content()));
+        let mismatch =
+            |expected: &str| self.invalid(format!("expected {expected}, found {:.60}", self.value.content()));
         Ok(vec![match function {
             "read" | "get" => read_response(self.value),
             "write" | "put" | "append" => CommandReply::Written { modified: None },
@@ -264,12 +266,12 @@ impl Event<'_> {
             _ => {
                 let micro = self.micro_operations()?;
                 let has_same_length = request.len() == micro.len();
-                let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
+                let replies = request.iter().zip(&micro).map(|(command, (_, _, observed))| match command {
                     StoreCommand::Get { .. } => read_response(observed),
                     _ => CommandReply::Written { modified: None },
                 });
                 return if has_same_length {
-                    Ok(answers.collect())
+                    Ok(replies.collect())
                 } else {
                     Err(mismatch("one answer for each read and write"))
                 };
@@ -318,9 +320,9 @@ impl Builder {
         if kind == "invoke" {
             let id = self.history.invoke(event.line as u64, process, event.request(function)?);
             if let Some((other, _)) = self.pending.insert(process, (id, function.clone())) {
-                let why =
+                let reason =
                     format!("process {process} invokes an operation while its operation {other} is still pending");
-                return Err(event.invalid(why));
+                return Err(event.invalid(reason));
             }
             self.functions.insert(function.clone());
             return Ok(());
@@ -337,9 +339,9 @@ impl Builder {
         }
         let outcome = match kind {
             "ok" => {
-                let answers = event.answers(function, &self.history.operations()[id].request)?;
-                self.has_missing_response |= function == "get" && answers.contains(&CommandReply::Missing);
-                Outcome::Done { revision: None, answers }
+                let replies = event.replies(function, &self.history.operations()[id].request)?;
+                self.has_missing_response |= function == "get" && replies.contains(&CommandReply::Missing);
+                Outcome::Done { revision: None, answers: replies }
             }
             "fail" if function == "cas" && self.is_jepsen_log => {
                 Outcome::Done { revision: None, answers: vec![CommandReply::NotSwapped { modified: None }] }
@@ -379,7 +381,8 @@ impl Builder {
     }
 }
 
-/// The model of a history in the checker's own format: `Transactions` if any operation has several verbs, else `Kv`.
+/// The model of a history in the checker's own format: `Transactions` if any operation has several commands, otherwise
+/// `Kv`.
 fn detect_json_model(history: &History) -> Model {
     let has_transaction = history.operations().iter().any(|operation| operation.request.len() > 1);
     if has_transaction { Model::Transactions } else { Model::Kv }

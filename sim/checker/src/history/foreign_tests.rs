@@ -94,7 +94,7 @@ fn parses_edn_maps_and_detects_model() {
 #[test]
 fn errors_report_their_line() {
     let begin = "{:process 0, :type :invoke, :f :read, :value nil}\n";
-    for (text, line, why) in [
+    for (text, line, expected) in [
         ("", 1, "found none of these"),
         ("hello\n", 1, "found none of these"),
         ("[]", 1, "expected operations"),
@@ -111,7 +111,7 @@ fn errors_report_their_line() {
         ("INFO jepsen.util - 0 :invoke", 1, "found the end"),
     ] {
         let error = read(text, None, None).unwrap_err();
-        assert!(error.line == line && error.why.contains(why), "{text}: {error}");
+        assert!(error.line == line && error.reason.contains(expected), "{text}: {error}");
     }
 }
 
@@ -120,8 +120,8 @@ fn corrupt_input_never_panics() {
     let samples = [LOG.to_string(), LOG.replace("INFO  jepsen.util - ", "{:process ").replace('\n', "}\n")];
     for text in samples {
         for at in (0..text.len()).filter(|at| text.is_char_boundary(*at)) {
-            for piece in ["", "[", "\"", "#", "{", "nil", "\u{e9}", "99999999999999999999"] {
-                let corrupted = format!("{}{piece}{}", &text[..at], &text[(at + 1).min(text.len())..]);
+            for replacement in ["", "[", "\"", "#", "{", "nil", "\u{e9}", "99999999999999999999"] {
+                let corrupted = format!("{}{replacement}{}", &text[..at], &text[(at + 1).min(text.len())..]);
                 for format in [None, Some(Format::Edn), Some(Format::Jepsen), Some(Format::Json)] {
                     let _ = read(&corrupted, format, None);
                 }

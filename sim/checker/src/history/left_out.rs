@@ -9,9 +9,9 @@ use super::{CommandReply, Metadata, Outcome};
 pub struct LeftOut {
     /// The number of changes before the history began.
     earlier: u64,
-    /// The revisions of these changes in ascending order.
+    /// The revisions of the left-out changes, in ascending order.
     revisions: Vec<u64>,
-    /// The number of left-out keys that exist from a revision on.
+    /// Pairs of a revision and the number of left-out keys that exist from that revision on.
     key_counts: Vec<(u64, u64)>,
 }
 
@@ -29,7 +29,7 @@ impl LeftOut {
         self.add_key(revision, existed, exists);
     }
 
-    /// Like [`LeftOut::add`], for a revision that the history has, because it changes other keys too.
+    /// Like [`LeftOut::add`], but for a revision that stays in the history because it also changes recorded keys.
     pub fn add_key(&mut self, revision: u64, existed: bool, exists: bool) {
         self.key_counts.push((revision, self.keys_at(revision) + u64::from(exists) - u64::from(existed)));
     }
@@ -46,14 +46,14 @@ impl LeftOut {
 
     /// Rewrites an outcome to what it would have been without the left-out changes.
     pub fn remove_from(&self, outcome: &mut Outcome) {
-        let Outcome::Done { revision: Some(revision), answers } = outcome else { return };
+        let Outcome::Done { revision: Some(revision), answers: replies } = outcome else { return };
         let renumber = |revision: &mut u64| *revision -= self.earlier + self.count_up_to(*revision) as u64;
         let renumber_metadata = |metadata: &mut Metadata| {
             renumber(&mut metadata.created);
             renumber(&mut metadata.modified);
         };
-        for answer in answers {
-            match answer {
+        for reply in replies {
+            match reply {
                 CommandReply::Value { metadata, .. } => metadata.iter_mut().for_each(renumber_metadata),
                 CommandReply::List { pairs, .. } => {
                     pairs.iter_mut().filter_map(|(.., metadata)| metadata.as_mut()).for_each(renumber_metadata);
@@ -86,12 +86,12 @@ mod tests {
         left_out.add(2, false, true);
         left_out.add(4, true, false);
         let mut corrected = |revision| {
-            let answers = vec![CommandReply::Count(5), CommandReply::Written { modified: Some(revision) }];
-            let mut outcome = Outcome::Done { revision: Some(revision), answers };
+            let replies = vec![CommandReply::Count(5), CommandReply::Written { modified: Some(revision) }];
+            let mut outcome = Outcome::Done { revision: Some(revision), answers: replies };
             left_out.remove_from(&mut outcome);
-            let Outcome::Done { revision, answers } = outcome else { panic!("{outcome:?}") };
-            let [CommandReply::Count(count), CommandReply::Written { modified }] = answers[..] else {
-                panic!("{answers:?}")
+            let Outcome::Done { revision, answers: replies } = outcome else { panic!("{outcome:?}") };
+            let [CommandReply::Count(count), CommandReply::Written { modified }] = replies[..] else {
+                panic!("{replies:?}")
             };
             assert_eq!(revision, modified);
             (revision.unwrap(), count)

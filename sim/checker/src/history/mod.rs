@@ -1,9 +1,9 @@
-//! Histories: the requests of clients, the answers to them, and the order of events. Linearizability is decided from
+//! Histories: the requests of clients, the replies to them, and the order of events. Linearizability is decided from
 //! the history alone.
 //!
 //! A history is a list of operations, each with the positions of its two events (begin and end) in one common order of
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
-//! operation has one of three outcomes: *done* (it has an answer), *not done* (it never takes effect), or *unknown*.
+//! operation has one of three outcomes: *done* (it has a reply), *not done* (it never takes effect), or *unknown*.
 //!
 //! A history can be written as JSON lines and parsed again (`Display` and `FromStr`). [`store`] decodes requests and
 //! replies of the real store, and [`foreign`] parses the formats of other checkers. This module does not depend on the
@@ -28,7 +28,7 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Data(pub Bytes);
 
-/// A single command to the store. An [`Operation`] consists of one or more verbs.
+/// A single command to the store. An [`Operation`] consists of one or more commands.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StoreCommand {
@@ -75,7 +75,7 @@ impl StoreCommand {
         StoreCommand::List { prefix: prefix.into(), limit, from: Data::default(), keys_only: false }
     }
 
-    /// Whether the verb can modify the store.
+    /// Whether the command can modify the store.
     pub fn writes(&self) -> bool {
         matches!(
             self,
@@ -86,7 +86,7 @@ impl StoreCommand {
         )
     }
 
-    /// The key of a single-key verb.
+    /// The key of a single-key command.
     pub fn key(&self) -> Option<&Data> {
         match self {
             StoreCommand::Get { key }
@@ -112,7 +112,7 @@ pub struct Metadata {
     pub version: u64,
 }
 
-/// The answer to one verb.
+/// The reply to one command.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CommandReply {
@@ -155,12 +155,12 @@ pub enum CommandReply {
     },
     /// The service rejected the whole request. This never occurs in a correct history.
     Error(String),
-    /// The verb was executed, but its answer is unknown, as in some foreign histories.
+    /// The command was executed, but its reply was not recorded, as in some foreign histories.
     Unrecorded,
 }
 
 impl CommandReply {
-    /// Whether the answer shows that something was changed.
+    /// Whether the reply shows that the command has changed the store.
     pub fn changed(&self) -> bool {
         matches!(
             self,
@@ -176,7 +176,7 @@ pub enum Outcome {
     Done {
         /// The revision that the operation created or read; `None` in foreign histories.
         revision: Option<u64>,
-        /// One answer for each verb.
+        /// One reply for each command.
         answers: Vec<CommandReply>,
     },
     /// The operation never takes effect.
@@ -185,14 +185,14 @@ pub enum Outcome {
     Unknown,
 }
 
-/// An operation: verbs that take effect atomically and in order.
+/// An operation: commands that take effect atomically and in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     /// The client that sent the operation (a "process" in Jepsen's terms). Operations of one client are not implicitly
     /// ordered: a client can have several pending operations at once.
     pub process: u64,
     pub request: Vec<StoreCommand>,
-    /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
+    /// Whether the reply is allowed to come from an earlier state. That state must really have existed.
     pub stale: bool,
     pub began: EventPosition,
     /// `None` if no end was recorded.
@@ -279,7 +279,7 @@ impl History {
         self.begin(time, process, request, false)
     }
 
-    /// Begins a read that may be answered from an earlier state.
+    /// Begins a read that may be served from an earlier state.
     pub fn invoke_stale(&mut self, time: u64, process: u64, request: Vec<StoreCommand>) -> usize {
         assert!(!request.iter().any(StoreCommand::writes), "only reads can be stale");
         self.begin(time, process, request, true)
@@ -287,17 +287,17 @@ impl History {
 
     fn begin(&mut self, time: u64, process: u64, request: Vec<StoreCommand>, stale: bool) -> usize {
         assert!(!request.is_empty(), "a request has at least one verb");
-        let began = self.next_moment(time);
+        let began = self.next_event_position(time);
         let outcome = Outcome::Unknown;
         let operation = Operation { process, request, stale, began, ended: None, outcome };
         self.operations.push(operation);
         self.operations.len() - 1
     }
 
-    /// Records that the store has answered operation `id` with at most `keys_max` keys for each `List`.
+    /// Records that the store has limited each `List` of operation `id` to at most `keys_max` keys.
     pub fn limit_pages(&mut self, id: usize, keys_max: u32) {
-        for verb in &mut self.operations[id].request {
-            if let StoreCommand::List { limit, .. } = verb {
+        for command in &mut self.operations[id].request {
+            if let StoreCommand::List { limit, .. } = command {
                 *limit = keys_max.min(*limit);
             }
         }
@@ -305,7 +305,7 @@ impl History {
 
     /// Ends operation `id`.
     pub fn end(&mut self, time: u64, id: usize, outcome: Outcome) {
-        let ended = self.next_moment(time);
+        let ended = self.next_event_position(time);
         let operation = &mut self.operations[id];
         assert!(operation.ended.is_none(), "operation {id} must end only once");
         operation.ended = Some(ended);
@@ -352,7 +352,7 @@ impl History {
         merged
     }
 
-    fn next_moment(&mut self, time: u64) -> EventPosition {
+    fn next_event_position(&mut self, time: u64) -> EventPosition {
         assert!(self.events < u64::from(u32::MAX), "a history has fewer than 2^32 events");
         self.events += 1;
         EventPosition { event: self.events - 1, time }
@@ -395,13 +395,13 @@ mod tests {
 
     #[test]
     fn merge_sorts_by_time_and_treats_ties_as_concurrent() {
-        let mut one = History::new();
-        let id = one.invoke(5, 1, vec![StoreCommand::Count]);
-        one.end(7, id, Outcome::NotDone);
-        let mut two = History::new();
-        let id = two.invoke(7, 2, vec![StoreCommand::Count]);
-        two.end(9, id, Outcome::Unknown);
-        let merged = History::merge(vec![two, one], &LeftOut::default());
+        let mut first_part = History::new();
+        let id = first_part.invoke(5, 1, vec![StoreCommand::Count]);
+        first_part.end(7, id, Outcome::NotDone);
+        let mut second_part = History::new();
+        let id = second_part.invoke(7, 2, vec![StoreCommand::Count]);
+        second_part.end(9, id, Outcome::Unknown);
+        let merged = History::merge(vec![second_part, first_part], &LeftOut::default());
         let [first, second] = merged.operations() else { panic!("the merged history must have two operations") };
         assert_eq!((first.process, second.process), (1, 2));
         assert!(second.began < first.ended.unwrap(), "operations with equal timestamps are concurrent");

@@ -14,13 +14,13 @@ use iosdb_store::{
     BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
 };
 
-/// Encodes a request. Fails for a request that the store would refuse as malformed, such as one that writes a key
+/// Encodes a request. Fails for a request that the store would reject as malformed, such as one that writes a key
 /// twice. No history may contain such a request.
 pub fn encode_request(commands: &[StoreCommand]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
-    for verb in commands {
+    for command in commands {
         let mut range_end = Vec::new();
-        let operation = match verb {
+        let operation = match command {
             StoreCommand::Get { key } => Operation::get(&key.0),
             StoreCommand::Exists { key } => {
                 Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) })
@@ -53,26 +53,30 @@ pub fn change_count(revision: Revision) -> u64 {
     revision.0.saturating_sub(1) % RESTORE_GAP
 }
 
-/// Decodes the reply to `request`, answered at `revision`, into the outcome of the operation.
+/// Decodes the reply to `request`, which was executed at `revision`, into the outcome of the operation.
 pub fn decode_outcome(request: &[StoreCommand], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
     let revision = change_count(revision);
-    let answers = match Reply::decode(reply)? {
+    let replies = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
-            let answers =
-                request.iter().zip(&outcomes).map(|(verb, outcome)| convert_response(verb, revision, outcome));
-            answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
+            let replies =
+                request.iter().zip(&outcomes).map(|(command, outcome)| convert_response(command, revision, outcome));
+            replies.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
         Reply::Rejected(error) => vec![CommandReply::Error(error.to_string())],
-        // A retry gets a brief reply if the original reply was too long to cache. A brief reply has no answers to
-        // check.
+        // A retry gets only a summary if the original reply was too long to cache. A summary has no results that could
+        // be checked.
         Reply::Summary(_) => return Ok(Outcome::Unknown),
     };
-    Ok(Outcome::Done { revision: Some(revision), answers })
+    Ok(Outcome::Done { revision: Some(revision), answers: replies })
 }
 
-fn convert_response(verb: &StoreCommand, revision: u64, outcome: &store::OperationReply<'_>) -> Option<CommandReply> {
-    Some(match (verb, outcome) {
+fn convert_response(
+    command: &StoreCommand,
+    revision: u64,
+    outcome: &store::OperationReply<'_>,
+) -> Option<CommandReply> {
+    Some(match (command, outcome) {
         (StoreCommand::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
             Some(pair) => {
                 CommandReply::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) }

@@ -6,7 +6,7 @@
 //! {"event":"fail","id":1,"time":5200}        not done
 //! {"event":"info","id":2,"time":5300}        unknown outcome, the same as an operation that never ends
 //! ```
-//! A read that may be answered from an earlier state also has `"stale":true` in its `invoke` line. Keys that exist from
+//! A read that may be served from an earlier state also has `"stale":true` in its `invoke` line. Keys that exist from
 //! the beginning are listed before all events: `{"event":"initial","key":"k","value":"v"}`.
 //!
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
@@ -76,11 +76,11 @@ impl fmt::Display for History {
 
 /// The reason why a text is not a valid history.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("line {line}: {why}")]
+#[error("line {line}: {reason}")]
 pub struct HistoryError {
     /// The line number, from 1.
     pub line: usize,
-    pub why: String,
+    pub reason: String,
 }
 
 impl std::str::FromStr for History {
@@ -92,7 +92,7 @@ impl std::str::FromStr for History {
         let mut history = History::new();
         let mut ids = std::collections::BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-            let invalid = |why: String| HistoryError { line: number, why };
+            let invalid = |reason: String| HistoryError { line: number, reason };
             let line: Line = serde_json::from_str(line).map_err(|error| invalid(error.to_string()))?;
             let (id, time, outcome) = match line {
                 Line::Initial { .. } if history.events > 0 => {
@@ -185,13 +185,13 @@ mod tests {
         let lost = history.invoke(13, 0, vec![StoreCommand::Delete { key: "k".into() }]);
         let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
         let value = || Data::from(&[0xff, 0][..]);
-        let answers = vec![
+        let replies = vec![
             CommandReply::Value { value: value(), metadata },
             CommandReply::NotSwapped { modified: Some(1) },
             CommandReply::List { pairs: vec![("k".into(), value(), metadata)], more: false },
             CommandReply::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
         ];
-        history.end(14, transaction, Outcome::Done { revision: Some(1), answers });
+        history.end(14, transaction, Outcome::Done { revision: Some(1), answers: replies });
         history.invoke_stale(15, 2, vec![StoreCommand::Count]);
         history.add_initial_key("z".into(), "".into());
         history.end(16, lost, Outcome::NotDone);
@@ -211,7 +211,7 @@ mod tests {
     fn parse_error_has_line_number() {
         let begin = r#"{"event":"invoke","id":0,"process":3,"time":1,"request":["count"]}"#;
         let end = r#"{"event":"info","id":0,"time":2}"#;
-        for (text, line, why) in [
+        for (text, line, expected) in [
             ("{}".to_string(), 1, "event"),
             (format!("{begin}\n\n{begin}"), 3, "begins a second time"),
             (end.to_string(), 1, "before it begins"),
@@ -227,7 +227,7 @@ mod tests {
             ),
         ] {
             let error = text.parse::<History>().unwrap_err();
-            assert!(error.line == line && error.why.contains(why), "{error}");
+            assert!(error.line == line && error.reason.contains(expected), "{error}");
         }
     }
 }

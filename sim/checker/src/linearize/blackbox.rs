@@ -22,8 +22,8 @@ pub enum Method {
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OrderError {
-    /// No order exists. The zones layer lists operations that contradict each other. The search lists one operation:
-    /// no order explains the history up to the moment when that operation returned.
+    /// No order exists. The zones layer lists operations that contradict each other. The search lists one operation: no
+    /// order explains the history up to the point at which that operation returned.
     Illegal(Vec<usize>, Layer),
     /// The check was inconclusive.
     Undecided(String),
@@ -39,12 +39,12 @@ pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usiz
     for component in &mut components {
         match order_component(component, method, budget, &mut used_search) {
             Ok(order) => orders.push(order),
-            Err(OrderError::Undecided(why)) => undecided = Some(why),
+            Err(OrderError::Undecided(reason)) => undecided = Some(reason),
             Err(illegal) => return Err(illegal),
         }
     }
     match undecided {
-        Some(why) => Err(OrderError::Undecided(why)),
+        Some(reason) => Err(OrderError::Undecided(reason)),
         None => Ok((merge_orders(history, orders), used_search)),
     }
 }
@@ -76,8 +76,8 @@ fn order_component(
 }
 
 /// Merges the orders of the components. Each operation takes effect as soon as it has begun and its predecessors in its
-/// component have taken effect. That moment is before the operation's end, because in a component's order, no
-/// predecessor of an operation begins after that operation has ended.
+/// component have taken effect. This linearization point is before the operation's end, because in a component's order,
+/// no predecessor of an operation begins after that operation has ended.
 fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);
@@ -85,13 +85,13 @@ fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     let operations = history.operations();
     let mut all = Vec::with_capacity(operations.len());
     for order in orders {
-        let mut moment = 0;
+        let mut point = 0;
         all.extend(order.into_iter().map(|id| {
-            moment = moment.max(operations[id].earliest());
-            (moment, id)
+            point = point.max(operations[id].earliest());
+            (point, id)
         }));
     }
     // The sort is stable, so each component keeps its order.
-    all.sort_by_key(|(moment, _)| *moment);
+    all.sort_by_key(|(point, _)| *point);
     all.into_iter().map(|(_, id)| id).collect()
 }

@@ -4,8 +4,8 @@
 //! object are. Each key is a separate object, unless an operation touches several keys. Then those keys are joined
 //! into one object, a *group*. A *component* is a group of keys together with the operations on them.
 //!
-//! An operation consists of *verbs*, which are single commands such as a get or a put. The verb `Count` touches all
-//! keys, and the verb `List` touches the keys that start with its prefix.
+//! An operation consists of one or more commands, such as a get or a put. The command `Count` touches all keys, and the
+//! command `List` touches the keys that start with its prefix.
 
 use super::values::{Interner, Values};
 use crate::history::{CommandReply, Data, History, Operation, Outcome, StoreCommand};
@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 /// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
 /// undecided.
 const REPLY_BYTES_MAX: usize = 2 << 20;
-/// Stands for "no number": no key, value, operation, group or class. It does not stand for the value of a
-/// missing key: that value is [`Values::missing`].
+/// A sentinel for "no key, value, operation, group or class". It does not stand for the value of a missing key: that
+/// value is [`Values::missing`].
 pub const NONE: u32 = u32::MAX;
 
-/// What a verb observes of one key, and how it changes that key.
+/// What a command observes of one key, and how it changes that key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Action<'h> {
-    /// Observes nothing and changes nothing: a read without an answer.
+    /// Observes nothing and changes nothing: a read whose reply was not recorded.
     Nothing,
-    /// The recorded answer does not fit the verb, so no state of the store can explain it.
+    /// The recorded reply has the wrong type for the command, so no state of the store can explain it.
     Impossible,
     /// Observes that the key has this value.
     Expect(u32),
@@ -41,10 +41,10 @@ pub enum Action<'h> {
     Remove,
 }
 
-/// A verb and its answer, with interned keys and values.
+/// A command and its reply, with interned keys and values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CompiledCommand<'h> {
-    /// A verb on one key.
+    /// A command on one key.
     Key(u32, Action<'h>),
     /// Observes that exactly this many keys exist.
     Count(u64),
@@ -62,7 +62,7 @@ pub struct Op {
     pub earliest: u64,
     /// The event by which the operation must take effect; `u64::MAX` if it need not take effect at all.
     pub deadline: u64,
-    /// The range of its verbs in [`Component::commands`].
+    /// The range of its commands in [`Component::commands`].
     pub commands: (u32, u32),
     /// Whether the operation can modify the store.
     pub writes: bool,
@@ -91,7 +91,7 @@ pub struct Component<'h> {
     pub values: Values<'h>,
     /// The initial value of each key.
     pub initial: Vec<u32>,
-    /// Whether there is a single key and each operation has a single verb.
+    /// Whether there is a single key and each operation has a single command.
     pub is_register: bool,
 }
 
@@ -132,13 +132,13 @@ struct Keys<'h> {
     group: Vec<u32>,
     /// For each key, its position within its group.
     position: Vec<u32>,
-    /// The prefixes of all `List` verbs.
+    /// The prefixes of all `List` commands.
     prefixes: Vec<&'h Data>,
-    /// Whether any operation has the verb `Count`.
+    /// Whether any operation has the command `Count`.
     has_count: bool,
     longest_value_bytes: usize,
     longest_key_bytes: usize,
-    /// The maximum number of verbs in an operation.
+    /// The maximum number of commands in an operation.
     commands_max: usize,
 }
 
@@ -174,15 +174,15 @@ impl<'h> Keys<'h> {
     /// Joins the keys of an operation and returns one of them. If the operation only counts keys, returns the history's
     /// first key.
     fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
-        if let Outcome::Done { answers, .. } = &operation.outcome
-            && answers.iter().any(|answer| matches!(answer, CommandReply::Omitted))
+        if let Outcome::Done { answers: replies, .. } = &operation.outcome
+            && replies.iter().any(|reply| matches!(reply, CommandReply::Omitted))
         {
             return Err("an answer omits a large value".into());
         }
         self.commands_max = self.commands_max.max(operation.request.len());
         let mut first = NONE;
-        for verb in &operation.request {
-            match verb {
+        for command in &operation.request {
+            match command {
                 StoreCommand::Count => self.has_count = true,
                 StoreCommand::List { prefix, .. } => self.prefixes.push(prefix),
                 StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. } => {
@@ -190,9 +190,9 @@ impl<'h> Keys<'h> {
                 }
                 _ => {}
             }
-            let key = match verb {
+            let key = match command {
                 StoreCommand::List { prefix, .. } => Some(prefix),
-                _ => verb.key(),
+                _ => command.key(),
             };
             let Some(key) = key.map(|key| self.intern(key)) else { continue };
             if first == NONE {
@@ -227,6 +227,7 @@ impl<'h> Keys<'h> {
         0
     }
 
+    /// The root of the key's tree in the union-find forest. Shortens the path to it along the way.
     fn root(&mut self, mut key: u32) -> u32 {
         while self.parents[key as usize] != key {
             self.parents[key as usize] = self.parents[self.parents[key as usize] as usize];
@@ -235,11 +236,12 @@ impl<'h> Keys<'h> {
         key
     }
 
-    fn join(&mut self, one: u32, two: u32) {
-        let one = self.root(one);
-        let two = self.root(two);
-        let low = one.min(two);
-        let high = one.max(two);
+    /// Merges the groups of two keys.
+    fn join(&mut self, first_key: u32, second_key: u32) {
+        let first_root = self.root(first_key);
+        let second_root = self.root(second_key);
+        let low = first_root.min(second_root);
+        let high = first_root.max(second_root);
         self.parents[high as usize] = low;
     }
 
@@ -322,16 +324,16 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
 /// Collects the values that an operation observed or might observe. Returns whether the operation appends.
 fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h>) -> bool {
     let mut has_appends = false;
-    for (at, verb) in operation.request.iter().enumerate() {
-        match verb {
+    for (at, command) in operation.request.iter().enumerate() {
+        match command {
             StoreCommand::Append { .. } => has_appends = true,
             StoreCommand::Cas { key, expected: Some(expected), .. } => {
                 keys.position_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
             }
             _ => {}
         }
-        let Outcome::Done { answers, .. } = &operation.outcome else { continue };
-        match (verb, answers.get(at)) {
+        let Outcome::Done { answers: replies, .. } = &operation.outcome else { continue };
+        match (command, replies.get(at)) {
             (StoreCommand::Get { key }, Some(CommandReply::Value { value, .. })) => {
                 keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
             }
@@ -346,6 +348,7 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
     has_appends
 }
 
+/// Converts the operations of one component to their interned form.
 struct Compiler<'k, 'h> {
     keys: &'k Keys<'h>,
     values: Values<'h>,
@@ -357,18 +360,18 @@ impl<'h> Compiler<'_, 'h> {
     fn op(&mut self, id: usize, operation: &'h Operation) -> Op {
         let from = self.commands.len();
         let observed = match &operation.outcome {
-            Outcome::Done { answers, .. } => Some(&answers[..]),
+            Outcome::Done { answers: replies, .. } => Some(&replies[..]),
             _ => None,
         };
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.commands.push(CompiledCommand::Key(0, Action::Impossible));
         } else {
-            // A verb is optional if the outcome is unknown and the operation has no other verb. The search can then
-            // leave out the verb by leaving out the whole operation.
+            // A command is optional if the outcome is unknown and the operation has no other command. The search can
+            // then leave out the command by leaving out the whole operation.
             let is_optional = observed.is_none() && operation.request.len() == 1;
-            for (at, verb) in operation.request.iter().enumerate() {
+            for (at, command) in operation.request.iter().enumerate() {
                 let compiled_command = self.compiled_command(
-                    verb,
+                    command,
                     observed.map_or(&CommandReply::Unrecorded, |observed| &observed[at]),
                     is_optional,
                 );
@@ -396,16 +399,16 @@ impl<'h> Compiler<'_, 'h> {
 
     fn compiled_command(
         &mut self,
-        verb: &'h StoreCommand,
-        answer: &'h CommandReply,
+        command: &'h StoreCommand,
+        reply: &'h CommandReply,
         is_optional: bool,
     ) -> CompiledCommand<'h> {
-        if let StoreCommand::List { prefix, limit, from, keys_only } = verb {
-            return self.list(prefix, *limit, from, *keys_only, answer);
+        if let StoreCommand::List { prefix, limit, from, keys_only } = command {
+            return self.list(prefix, *limit, from, *keys_only, reply);
         }
-        let Some(key) = verb.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
+        let Some(key) = command.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
         else {
-            return match answer {
+            return match reply {
                 CommandReply::Count(count) => CompiledCommand::Count(*count),
                 CommandReply::Unrecorded => CompiledCommand::Key(0, Action::Nothing),
                 _ => CompiledCommand::Key(0, Action::Impossible),
@@ -413,7 +416,7 @@ impl<'h> Compiler<'_, 'h> {
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
-        let action = match (verb, answer) {
+        let action = match (command, reply) {
             (StoreCommand::Get { .. } | StoreCommand::Exists { .. }, CommandReply::Unrecorded) => Action::Nothing,
             (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => {
                 Action::Expect(values.number(key, &value.0))
@@ -430,10 +433,10 @@ impl<'h> Compiler<'_, 'h> {
             (StoreCommand::Delete { .. }, CommandReply::Unrecorded) => Action::Put(missing),
             (StoreCommand::Delete { .. }, CommandReply::Deleted { found: true }) => Action::Remove,
             (StoreCommand::Delete { .. }, CommandReply::Deleted { found: false }) => Action::Expect(missing),
-            (StoreCommand::Cas { expected, value, .. }, answer) => {
+            (StoreCommand::Cas { expected, value, .. }, reply) => {
                 let expected = expected.as_ref().map_or(missing, |expected| values.number(key, &expected.0));
                 let value = values.number(key, &value.0);
-                match answer {
+                match reply {
                     CommandReply::Swapped { .. } => Action::Swap(expected, value),
                     CommandReply::NotSwapped { .. } => Action::ExpectNot(expected),
                     // A cas with an unknown outcome is treated as successful. If it failed, it changed nothing, and the
@@ -454,12 +457,12 @@ impl<'h> Compiler<'_, 'h> {
         limit: u32,
         first_key: &Data,
         keys_only: bool,
-        answer: &'h CommandReply,
+        reply: &'h CommandReply,
     ) -> CompiledCommand<'h> {
-        let CommandReply::List { pairs, more } = answer else {
+        let CommandReply::List { pairs, more } = reply else {
             return CompiledCommand::Key(
                 0,
-                if *answer == CommandReply::Unrecorded { Action::Nothing } else { Action::Impossible },
+                if *reply == CommandReply::Unrecorded { Action::Nothing } else { Action::Impossible },
             );
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];

@@ -70,10 +70,11 @@ pub(super) enum Inclusion {
     Out,
 }
 
+/// The inclusion of a weakened operation: `Unknown` if it may have changed the store, otherwise `Out`.
 fn weakened_inclusion(operation: &Operation) -> Inclusion {
     match &operation.outcome {
-        Outcome::Done { answers, .. }
-            if answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded) =>
+        Outcome::Done { answers: replies, .. }
+            if replies.iter().any(|reply| reply.changed() || *reply == CommandReply::Unrecorded) =>
         {
             Inclusion::Unknown
         }
@@ -89,9 +90,11 @@ fn weaken(history: &History, inclusions: &mut [Inclusion], is_selected: impl Fn(
     }
 }
 
+/// A history that is being reduced, with the current inclusion of each operation.
 struct Reduction<'h> {
     history: &'h History,
     inclusions: Vec<Inclusion>,
+    /// The work done so far, which [`WORK_MAX`] limits.
     work: usize,
 }
 
@@ -132,7 +135,7 @@ impl<'h> Reduction<'h> {
 
     /// The size of the contradiction: the number of operations and, to break ties, how many have a known outcome.
     fn size(&self) -> (usize, usize) {
-        let count = |inclusion: Inclusion| self.inclusions.iter().filter(|it| **it == inclusion).count();
+        let count = |inclusion: Inclusion| self.inclusions.iter().filter(|other| **other == inclusion).count();
         (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
     }
 
@@ -141,7 +144,7 @@ impl<'h> Reduction<'h> {
         let mut inclusions = self.inclusions.clone();
         change(&mut inclusions);
         leave_out_unseen(self.history, &mut inclusions);
-        self.work += inclusions.iter().filter(|it| **it != Inclusion::Out).count() + inclusions.len() / 8;
+        self.work += inclusions.iter().filter(|inclusion| **inclusion != Inclusion::Out).count() + inclusions.len() / 8;
         if inclusions != self.inclusions && is_illegal(&self.build(&inclusions).0) {
             self.inclusions = inclusions;
         }
@@ -149,15 +152,16 @@ impl<'h> Reduction<'h> {
 
     /// The reduced history, and the numbers that its operations have in the original history.
     fn build(&self, inclusions: &[Inclusion]) -> (History, Vec<usize>) {
-        let kept: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+        let kept_ids: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
         let unknown = |id: &usize| inclusions[*id] == Inclusion::Unknown;
-        (self.history.weakened(&kept, &kept.iter().map(unknown).collect::<Vec<_>>()), kept)
+        (self.history.weakened(&kept_ids, &kept_ids.iter().map(unknown).collect::<Vec<_>>()), kept_ids)
     }
 
+    /// Confirms the contradiction with the naive search, and describes it.
     fn finish(self, layer: Layer) -> Illegal {
         let (shrunk, operations) = self.build(&self.inclusions);
-        let unknown_count = self.inclusions.iter().filter(|it| **it == Inclusion::Unknown).count();
-        let finding = match naive::order_within(&shrunk, STATES_MAX) {
+        let unknown_count = self.inclusions.iter().filter(|inclusion| **inclusion == Inclusion::Unknown).count();
+        let conclusion = match naive::order_within(&shrunk, STATES_MAX) {
             Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
             Err(naive::OrderError::Undecided(_)) => {
                 "no order of these operations explains their answers, according to the search alone"
@@ -168,7 +172,7 @@ impl<'h> Reduction<'h> {
             0 => String::new(),
             _ => format!(", even if {unknown_count} of them took effect at any time after they began, or never"),
         };
-        Illegal { operations, why: format!("{finding}{caveat}, whatever the others do"), layer }
+        Illegal { operations, reason: format!("{conclusion}{caveat}, whatever the others do"), layer }
     }
 }
 

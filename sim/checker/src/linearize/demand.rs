@@ -75,7 +75,7 @@ impl Demand {
         demand
     }
 
-    /// Adds the values that a verb must observe, except for keys that the same operation has written earlier.
+    /// Adds the values that a command must observe, except for keys that the same operation has written earlier.
     fn add_reads(&mut self, compiled_command: &CompiledCommand<'_>, written_keys: &mut Vec<u32>) {
         match compiled_command {
             CompiledCommand::Key(key, action) => {

@@ -1,6 +1,6 @@
-//! The checker has several algorithms, called layers. This test compares every layer with the naive one, for every data
-//! model. The inputs are small random histories without revisions: linearizable ones, and corrupted copies of them. The
-//! test checks 20,000 histories, unless the environment variable `IOS_HISTORIES` gives another number.
+//! The checker has several algorithms, called layers. These tests compare every layer with the naive one, for every
+//! data model. The inputs are small random histories without revisions: linearizable ones, and corrupted copies of
+//! them.
 
 use super::{
     blackbox::{self, Method, OrderError},
@@ -22,75 +22,67 @@ const MODELS: [(&str, RequestGenerator); 6] = [
     ("locks", lock),
 ];
 
-fn key(random: &mut Random, keys: usize) -> Data {
-    Data::from(["a", "b", "c"][random.below(keys)])
+fn key(rng: &mut Random, keys: usize) -> Data {
+    Data::from(["a", "b", "c"][rng.below(keys)])
 }
 
-fn small_value(random: &mut Random) -> Data {
-    Data::from(["0", "1", "2"][random.below(3)])
+fn small_value(rng: &mut Random) -> Data {
+    Data::from(["0", "1", "2"][rng.below(3)])
 }
 
-fn register(random: &mut Random, _: usize) -> Vec<StoreCommand> {
+fn register(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
     let key = Data::from("r");
-    vec![match random.below(3) {
+    vec![match rng.below(3) {
         0 => StoreCommand::Get { key },
-        1 => StoreCommand::Put { key, value: small_value(random) },
-        _ => StoreCommand::Cas {
-            key,
-            expected: (!random.percent(25)).then(|| small_value(random)),
-            value: small_value(random),
-        },
+        1 => StoreCommand::Put { key, value: small_value(rng) },
+        _ => StoreCommand::Cas { key, expected: (!rng.percent(25)).then(|| small_value(rng)), value: small_value(rng) },
     }]
 }
 
-fn unique_writes(random: &mut Random, number: usize) -> Vec<StoreCommand> {
-    let key = key(random, 2);
-    vec![match random.percent(50) {
+fn unique_writes(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+    let key = key(rng, 2);
+    vec![match rng.percent(50) {
         true => StoreCommand::Get { key },
         false => StoreCommand::Put { key, value: Data::from(&*format!("v{number}")) },
     }]
 }
 
-fn kv(random: &mut Random, number: usize) -> Vec<StoreCommand> {
-    let key = key(random, 3);
-    vec![match random.below(10) {
+fn kv(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+    let key = key(rng, 3);
+    vec![match rng.below(10) {
         0..3 => StoreCommand::Put {
             key,
-            value: if random.percent(50) { small_value(random) } else { Data::from(&*format!("{number}")) },
+            value: if rng.percent(50) { small_value(rng) } else { Data::from(&*format!("{number}")) },
         },
         3 => StoreCommand::Delete { key },
         4 => StoreCommand::Exists { key },
-        5 if random.percent(60) => StoreCommand::Count,
-        5 => list(random, key),
-        6 => StoreCommand::Cas {
-            key,
-            expected: (!random.percent(40)).then(|| small_value(random)),
-            value: small_value(random),
-        },
+        5 if rng.percent(60) => StoreCommand::Count,
+        5 => list(rng, key),
+        6 => StoreCommand::Cas { key, expected: (!rng.percent(40)).then(|| small_value(rng)), value: small_value(rng) },
         _ => StoreCommand::Get { key },
     }]
 }
 
-fn appends(random: &mut Random, number: usize) -> Vec<StoreCommand> {
-    let key = key(random, 2);
-    let value = if random.percent(40) { small_value(random) } else { Data::from(&*format!("{number}.")) };
-    vec![match random.below(8) {
+fn appends(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+    let key = key(rng, 2);
+    let value = if rng.percent(40) { small_value(rng) } else { Data::from(&*format!("{number}.")) };
+    vec![match rng.below(8) {
         0..3 => StoreCommand::Append { key, value },
         3 => StoreCommand::Put { key, value },
-        4 if random.percent(50) => StoreCommand::Delete { key },
-        5 if random.percent(30) => StoreCommand::Count,
+        4 if rng.percent(50) => StoreCommand::Delete { key },
+        5 if rng.percent(30) => StoreCommand::Count,
         _ => StoreCommand::Get { key },
     }]
 }
 
-fn transaction(random: &mut Random, number: usize) -> Vec<StoreCommand> {
-    let generator = if random.percent(20) { appends } else { kv };
-    (0..1 + random.below(3)).flat_map(|position| generator(random, number * 4 + position)).collect()
+fn transaction(rng: &mut Random, number: usize) -> Vec<StoreCommand> {
+    let generator = if rng.percent(20) { appends } else { kv };
+    (0..1 + rng.below(3)).flat_map(|position| generator(rng, number * 4 + position)).collect()
 }
 
-fn lock(random: &mut Random, _: usize) -> Vec<StoreCommand> {
-    let key = key(random, 2);
-    vec![match random.percent(50) {
+fn lock(rng: &mut Random, _: usize) -> Vec<StoreCommand> {
+    let key = key(rng, 2);
+    vec![match rng.percent(50) {
         true => StoreCommand::Cas { key, expected: None, value: "held".into() },
         false => StoreCommand::Delete { key },
     }]
@@ -122,11 +114,11 @@ fn compare_layers(seeds: u64) {
     for seed in 0..seeds {
         let model = seed as usize % MODELS.len();
         let mut sample = Sample::of(seed, 3 + (seed / 6) as usize % 9, MODELS[model].1);
-        let mut random = Random::new(!seed);
-        let is_mutated = random.percent(60);
+        let mut rng = Random::new(!seed);
+        let is_mutated = rng.percent(60);
         if is_mutated {
-            let mutation = MUTATIONS[random.below(MUTATIONS.len())];
-            let _ = mutation.apply(&mut sample, &mut random);
+            let mutation = MUTATIONS[rng.below(MUTATIONS.len())];
+            let _ = mutation.apply(&mut sample, &mut rng);
         }
         let (history, executed) = without_revisions(&sample).history();
         compare(&history, &executed, is_mutated, &mut tallies[model]);
@@ -161,7 +153,7 @@ fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut 
             }
             Err(OrderError::Illegal(operations, _)) => assert!(!legal, "{method:?} blames {operations:?}\n{history}"),
             Err(OrderError::Undecided(_)) if method == Method::Zones => continue,
-            Err(OrderError::Undecided(why)) => panic!("{method:?}: {why}\n{history}"),
+            Err(OrderError::Undecided(reason)) => panic!("{method:?}: {reason}\n{history}"),
         }
         tally.zones += u32::from(method == Method::Zones);
     }
@@ -180,13 +172,13 @@ fn removing_unobservable_writes_keeps_the_verdict() {
     for seed in 0..12_000 {
         let (_, generator) = MODELS[seed as usize % MODELS.len()];
         let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);
-        let mut random = Random::new(!seed);
-        let _ = MUTATIONS[random.below(MUTATIONS.len())].apply(&mut sample, &mut random);
+        let mut rng = Random::new(!seed);
+        let _ = MUTATIONS[rng.below(MUTATIONS.len())].apply(&mut sample, &mut rng);
         let (history, _) = without_revisions(&sample).history();
-        let unknown_percent = random.below(80);
+        let unknown_percent = rng.below(80);
         let inclusion = |operation: &Operation| match &operation.outcome {
             Outcome::NotDone => Inclusion::Out,
-            Outcome::Done { .. } if !random.percent(unknown_percent) => Inclusion::Whole,
+            Outcome::Done { .. } if !rng.percent(unknown_percent) => Inclusion::Whole,
             _ if operation.is_read() => Inclusion::Out,
             _ => Inclusion::Unknown,
         };
@@ -194,9 +186,9 @@ fn removing_unobservable_writes_keeps_the_verdict() {
         let mut reduced = original.clone();
         leave_out_unseen(&history, &mut reduced);
         let is_legal = |inclusions: &[Inclusion]| {
-            let kept: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
-            let unknown: Vec<bool> = kept.iter().map(|id| inclusions[*id] == Inclusion::Unknown).collect();
-            naive::order(&history.weakened(&kept, &unknown)).is_ok()
+            let kept_ids: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+            let unknown: Vec<bool> = kept_ids.iter().map(|id| inclusions[*id] == Inclusion::Unknown).collect();
+            naive::order(&history.weakened(&kept_ids, &unknown)).is_ok()
         };
         let legal = is_legal(&original);
         assert_eq!(is_legal(&reduced), legal, "seed {seed}: {original:?}, then {reduced:?}\n{history}");

@@ -1,13 +1,13 @@
-//! Decides whether a history is linearizable: whether every operation can have taken effect at a single moment between
-//! its beginning and its end.
+//! Decides whether a history is linearizable: whether every operation can have taken effect at a single point in time
+//! between its beginning and its end.
 //!
 //! There are several layers, from cheap to expensive. Each finds either a valid *order* of operations, or operations
 //! that fit into no order:
 //!
 //! | layer | requires | cost |
 //! | --- | --- | --- |
-//! | [`witness`] | the order of execution, as reported by the cluster | one pass |
-//! | [`revision`] | a revision in every answer | one pass, plus a search over writes with unknown outcomes |
+//! | [`reported_order`] | the order of execution, as reported by the cluster | one pass |
+//! | [`revision`] | a revision in every reply | one pass, plus a search over writes with unknown outcomes |
 //! | zones | a single key that is only read and written, with unique values | one sort |
 //! | search | nothing | exponential in the worst case, with limits on steps and memory |
 //! | [`naive`] | nothing | exponential; for about twenty operations, and as a reference for the others |
@@ -24,7 +24,7 @@
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
 //! *not done* never takes effect, so any visible effect of it is an error.
 //!
-//! A *stale* read is allowed to take effect at any time before its end, even before its beginning. So its answer must
+//! A *stale* read is allowed to take effect at any time before its end, even before its beginning. So its reply must
 //! come from a state that existed before the read ended.
 
 pub mod blackbox;
@@ -48,13 +48,13 @@ mod reported_order;
 mod zones;
 
 use crate::history::{CommandReply, History, Operation, Outcome, StoreCommand};
-use model::{Change, Store, fits};
+use model::{Change, Store, replies_match};
 use std::{collections::BTreeSet, fmt};
 
 /// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Linearizable. Replaying this order of operations, given by their numbers, reproduces all answers. Operations not
+    /// Linearizable. Replaying this order of operations, given by their numbers, reproduces all replies. Operations not
     /// in the order never took effect.
     Ok {
         layer: Layer,
@@ -62,7 +62,7 @@ pub enum Verdict {
     },
     Illegal(Illegal),
     Unknown {
-        why: String,
+        reason: String,
     },
 }
 
@@ -85,7 +85,7 @@ pub struct Illegal {
     /// The numbers of a few operations that contradict each other.
     pub operations: Vec<usize>,
     /// The reason in one sentence.
-    pub why: String,
+    pub reason: String,
     pub layer: Layer,
 }
 
@@ -111,7 +111,7 @@ impl Verdict {
 impl Illegal {
     /// The reason, followed by the operations involved.
     pub fn describe(&self, history: &History) -> String {
-        let mut text = self.why.clone();
+        let mut text = self.reason.clone();
         for id in &self.operations {
             text.push_str(&format!("\n  {id}: {}", OperationDisplay(&history.operations()[*id])));
         }
@@ -125,11 +125,13 @@ impl fmt::Display for OperationDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Operation { process, request, stale, began, ended, outcome } = self.0;
         let staleness = if *stale { " as a stale read" } else { "" };
-        let asked = picture::full_label(request, &[]);
-        write!(f, "process {process} asks `{asked}`{staleness} at event {}", began.event)?;
+        let request_label = picture::full_label(request, &[]);
+        write!(f, "process {process} asks `{request_label}`{staleness} at event {}", began.event)?;
         match outcome {
-            Outcome::Done { revision, answers } => write!(f, ", answered `{}`", picture::full_label(request, answers))
-                .and_then(|()| revision.map_or(Ok(()), |revision| write!(f, " of revision {revision}")))?,
+            Outcome::Done { revision, answers: replies } => {
+                write!(f, ", answered `{}`", picture::full_label(request, replies))
+                    .and_then(|()| revision.map_or(Ok(()), |revision| write!(f, " of revision {revision}")))?
+            }
             Outcome::NotDone => f.write_str(", not done")?,
             Outcome::Unknown => f.write_str(", outcome unknown")?,
         }
@@ -155,10 +157,10 @@ pub fn shrink_contradiction(history: &History, illegal: Illegal) -> Illegal {
 
 /// Like [`check`], but does not reduce a contradiction: a rejection may only show where the search got stuck.
 pub fn decide(history: &History) -> Verdict {
-    let why_undecided = match revision::order(history) {
+    let undecided_reason = match revision::order(history) {
         Ok(order) => return certified_verdict(history, Layer::Revision, order),
         Err(revision::OrderError::Illegal(illegal)) => return Verdict::Illegal(illegal),
-        Err(revision::OrderError::Undecided(why)) => why,
+        Err(revision::OrderError::Undecided(reason)) => reason,
     };
     match blackbox::order(history, blackbox::Method::Any, u64::MAX) {
         Ok((order, used_search)) => {
@@ -167,34 +169,38 @@ pub fn decide(history: &History) -> Verdict {
                 Ok(()) => Verdict::Ok { layer, order },
                 // The zones and search layers ignore revisions, so their order might be wrong if the history contains
                 // revisions.
-                Err(_) if has_revisions(history) => Verdict::Unknown { why: why_undecided },
+                Err(_) if has_revisions(history) => Verdict::Unknown { reason: undecided_reason },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
                 }
             }
         }
-        Err(blackbox::OrderError::Illegal(operations, layer)) => Verdict::Illegal(stuck(operations, layer)),
-        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{why_undecided}; {why}") },
+        Err(blackbox::OrderError::Illegal(operations, layer)) => {
+            Verdict::Illegal(stuck_contradiction(operations, layer))
+        }
+        Err(blackbox::OrderError::Undecided(reason)) => {
+            Verdict::Unknown { reason: format!("{undecided_reason}; {reason}") }
+        }
     }
 }
 
-/// Checks a history by the search alone, with at most `steps` for each group of keys. The search ignores revisions, so
-/// its order may contradict them.
+/// Checks a history by the search alone, with at most `steps` search steps for each group of keys. The search ignores
+/// revisions, so its order may contradict them.
 pub fn search(history: &History, steps: u64) -> Verdict {
     match blackbox::order(history, blackbox::Method::Search, steps) {
         Ok((order, _)) => Verdict::Ok { layer: Layer::Search, order },
         Err(blackbox::OrderError::Illegal(operations, layer)) => {
-            Verdict::Illegal(shrink_contradiction(history, stuck(operations, layer)))
+            Verdict::Illegal(shrink_contradiction(history, stuck_contradiction(operations, layer)))
         }
-        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why },
+        Err(blackbox::OrderError::Undecided(reason)) => Verdict::Unknown { reason },
     }
 }
 
-fn stuck(operations: Vec<usize>, layer: Layer) -> Illegal {
-    Illegal { operations, why: "every order gets stuck at the end of the last of these operations".into(), layer }
+fn stuck_contradiction(operations: Vec<usize>, layer: Layer) -> Illegal {
+    Illegal { operations, reason: "every order gets stuck at the end of the last of these operations".into(), layer }
 }
 
-/// Whether any answer contains a revision.
+/// Whether any reply contains a revision.
 fn has_revisions(history: &History) -> bool {
     history.operations().iter().any(|operation| matches!(operation.outcome, Outcome::Done { revision: Some(_), .. }))
 }
@@ -221,8 +227,8 @@ fn certified_verdict(history: &History, layer: Layer, order: Vec<usize>) -> Verd
     }
 }
 
-/// Whether `order` is a linearization: it contains every *done* operation and no *not done* operation, the model gives
-/// the recorded answers, and A comes before B whenever A ended before B began.
+/// Checks that `order` is a linearization: it contains every *done* operation and no *not done* operation, the model
+/// gives the recorded replies, and A comes before B whenever A ended before B began.
 pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);
@@ -234,21 +240,21 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
         if std::mem::replace(&mut is_in_order[id], true) {
             return Err(Illegal {
                 operations: vec![id],
-                why: "an operation takes effect twice".into(),
+                reason: "an operation takes effect twice".into(),
                 layer: Layer::ReportedOrder,
             });
         }
         if operation.outcome == Outcome::NotDone {
             return Err(Illegal {
                 operations: vec![id],
-                why: "an operation that is not done takes effect".into(),
+                reason: "an operation that is not done takes effect".into(),
                 layer: Layer::ReportedOrder,
             });
         }
         if let Some(before) = last_begun.filter(|before| operations[*before].earliest() > operation.deadline()) {
             return Err(Illegal {
                 operations: vec![before, id],
-                why: REAL_TIME_VIOLATION.into(),
+                reason: REAL_TIME_VIOLATION.into(),
                 layer: Layer::ReportedOrder,
             });
         }
@@ -262,7 +268,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     match missing_from_order {
         Some(id) => Err(Illegal {
             operations: vec![id],
-            why: "an operation that is done is not in the order".into(),
+            reason: "an operation that is done is not in the order".into(),
             layer: Layer::ReportedOrder,
         }),
         None => Ok(()),
@@ -272,11 +278,11 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
 /// The explanation given when an order violates real time.
 const REAL_TIME_VIOLATION: &str = "the second took effect after the first, yet ended before the first began";
 
-/// Executes operations on the model and compares the answers.
+/// Executes operations on the model and compares the replies.
 struct Replay<'a> {
     history: &'a History,
     store: Store,
-    answers: Vec<CommandReply>,
+    replies: Vec<CommandReply>,
     undo: Vec<Change>,
     /// The number of operations executed, including undone ones.
     steps: u64,
@@ -290,12 +296,12 @@ struct Savepoint {
     revision: u64,
 }
 
-/// An operation whose outcome differs from the model's, with the revision and the answers that the model gives.
+/// An operation whose outcome differs from the model's, with the revision and the replies that the model gives.
 #[derive(Clone, Debug)]
 struct Mismatch {
     id: usize,
     revision: u64,
-    answers: Vec<CommandReply>,
+    replies: Vec<CommandReply>,
 }
 
 impl<'a> Replay<'a> {
@@ -303,7 +309,7 @@ impl<'a> Replay<'a> {
         Self {
             history,
             store: Store::with_initial_keys(history.initial()),
-            answers: Vec::new(),
+            replies: Vec::new(),
             undo: Vec::new(),
             steps: 0,
         }
@@ -317,22 +323,22 @@ impl<'a> Replay<'a> {
         self.store.revert(&mut self.undo, savepoint.changes, savepoint.revision);
     }
 
-    /// Executes an operation. Its changes remain even if the answers do not match.
+    /// Executes an operation. Its changes remain even if the replies do not match.
     fn step(&mut self, id: usize) -> Result<(), Mismatch> {
         let operation = &self.history.operations()[id];
         self.steps += 1;
-        self.store.perform(&operation.request, &mut self.answers, &mut self.undo);
+        self.store.perform(&operation.request, &mut self.replies, &mut self.undo);
         let is_match = match &operation.outcome {
-            Outcome::Done { revision, answers } => {
+            Outcome::Done { revision, answers: recorded } => {
                 revision.is_none_or(|revision| revision == self.store.revision())
-                    && fits(&self.answers, answers, revision.is_some())
+                    && replies_match(&self.replies, recorded, revision.is_some())
             }
             Outcome::NotDone | Outcome::Unknown => true,
         };
         if is_match {
             return Ok(());
         }
-        Err(Mismatch { id, revision: self.store.revision(), answers: self.answers.clone() })
+        Err(Mismatch { id, revision: self.store.revision(), replies: self.replies.clone() })
     }
 }
 
@@ -344,7 +350,7 @@ impl Mismatch {
         let mut involved = Vec::new();
         for &id in before.iter().rev().filter(|id| may_have_changed_the_store(&operations[**id])) {
             let mut wrote_key = false;
-            for key in operations[id].request.iter().filter(|verb| verb.writes()).filter_map(StoreCommand::key) {
+            for key in operations[id].request.iter().filter(|command| command.writes()).filter_map(StoreCommand::key) {
                 wrote_key |= keys.remove(key);
             }
             if wrote_key {
@@ -354,10 +360,10 @@ impl Mismatch {
         involved.reverse();
         involved.push(self.id);
         let revision = self.revision;
-        let answers = picture::full_label(&history.operations()[self.id].request, &self.answers);
+        let expected = picture::full_label(&history.operations()[self.id].request, &self.replies);
         Illegal {
             operations: involved,
-            why: format!("the last of these operations should have returned `{answers}` at revision {revision}"),
+            reason: format!("the last of these operations should have returned `{expected}` at revision {revision}"),
             layer: Layer::Revision,
         }
     }
@@ -366,8 +372,8 @@ impl Mismatch {
 /// Whether an operation has changed the store, or may have done so.
 fn may_have_changed_the_store(operation: &Operation) -> bool {
     match &operation.outcome {
-        Outcome::Done { answers, .. } => {
-            answers.iter().any(|answer| answer.changed() || *answer == CommandReply::Unrecorded)
+        Outcome::Done { answers: replies, .. } => {
+            replies.iter().any(|reply| reply.changed() || *reply == CommandReply::Unrecorded)
         }
         Outcome::Unknown => true,
         Outcome::NotDone => false,

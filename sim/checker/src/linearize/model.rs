@@ -44,18 +44,18 @@ impl Store {
         self.revision
     }
 
-    /// Executes a request. Replaces the contents of `answers` with the request's answers, and appends the request's
+    /// Executes a request. Replaces the contents of `replies` with the request's replies, and appends the request's
     /// changes to `undo`.
-    pub fn perform(&mut self, request: &[StoreCommand], answers: &mut Vec<CommandReply>, undo: &mut Vec<Change>) {
-        answers.clear();
+    pub fn perform(&mut self, request: &[StoreCommand], replies: &mut Vec<CommandReply>, undo: &mut Vec<Change>) {
+        replies.clear();
         let revision = self.revision + 1;
         let mut bytes_left = REPLY_BYTES_MAX;
-        for verb in request {
-            let answer = self.perform_command(verb, revision, &mut bytes_left, undo);
-            if answer.changed() {
+        for command in request {
+            let reply = self.perform_command(command, revision, &mut bytes_left, undo);
+            if reply.changed() {
                 self.revision = revision;
             }
-            answers.push(answer);
+            replies.push(reply);
         }
     }
 
@@ -72,12 +72,12 @@ impl Store {
 
     fn perform_command(
         &mut self,
-        verb: &StoreCommand,
+        command: &StoreCommand,
         revision: u64,
         bytes_left: &mut usize,
         undo: &mut Vec<Change>,
     ) -> CommandReply {
-        match verb {
+        match command {
             StoreCommand::Get { key } => match self.entries.get(key) {
                 None => CommandReply::Missing,
                 Some(KeyState { value, metadata }) if reserve(bytes_left, key.0.len() + value.0.len()) => {
@@ -170,22 +170,22 @@ fn reserve(bytes_left: &mut usize, payload: usize) -> bool {
     }
 }
 
-/// Whether the recorded answers match those of the model. Revisions are compared only if `has_revisions` is set.
-pub fn fits(expected_responses: &[CommandReply], recorded: &[CommandReply], has_revisions: bool) -> bool {
+/// Whether the recorded replies match those of the model. Revisions are compared only if `has_revisions` is set.
+pub fn replies_match(expected_replies: &[CommandReply], recorded: &[CommandReply], has_revisions: bool) -> bool {
     if has_revisions {
-        return expected_responses == recorded;
+        return expected_replies == recorded;
     }
     let is_equal = |(expected, recorded): (&CommandReply, &CommandReply)| {
         *recorded == CommandReply::Unrecorded || without_revisions(expected) == without_revisions(recorded)
     };
-    expected_responses.len() == recorded.len() && expected_responses.iter().zip(recorded).all(is_equal)
+    expected_replies.len() == recorded.len() && expected_replies.iter().zip(recorded).all(is_equal)
 }
 
-/// An answer without its revisions.
-fn without_revisions(answer: &CommandReply) -> CommandReply {
-    match answer {
+/// A reply without its revisions.
+fn without_revisions(reply: &CommandReply) -> CommandReply {
+    match reply {
         CommandReply::Value { value, .. } => CommandReply::Value { value: value.clone(), metadata: None },
-        CommandReply::Exists { there, .. } => CommandReply::Exists { there: *there, modified: None },
+        CommandReply::Exists { there: exists, .. } => CommandReply::Exists { there: *exists, modified: None },
         CommandReply::Written { .. } => CommandReply::Written { modified: None },
         CommandReply::Swapped { .. } => CommandReply::Swapped { modified: None },
         CommandReply::NotSwapped { .. } => CommandReply::NotSwapped { modified: None },
@@ -198,6 +198,6 @@ fn without_revisions(answer: &CommandReply) -> CommandReply {
         | CommandReply::Count(_)
         | CommandReply::Deleted { .. }
         | CommandReply::Error(_)
-        | CommandReply::Unrecorded => answer.clone(),
+        | CommandReply::Unrecorded => reply.clone(),
     }
 }

@@ -20,13 +20,13 @@ pub enum OrderError {
     Undecided(String),
 }
 
-/// Finds an order whose replay gives the recorded answers. Tests compare the other layers with this result.
+/// Finds an order whose replay gives the recorded replies. Tests compare the other layers with this result.
 #[cfg(test)]
 pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     order_within(history, 200_000)
 }
 
-/// Finds an order whose replay gives the recorded answers. Visits at most `states_max` states.
+/// Finds an order whose replay gives the recorded replies. Visits at most `states_max` states.
 pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, OrderError> {
     let operations = history.operations();
     let candidates: Vec<usize> = (0..operations.len())
@@ -119,7 +119,7 @@ impl Search<'_> {
         let remaining = || self.candidates.iter().copied().filter(|id| !self.longest_order.contains(id));
         let deadline = remaining().map(|id| operations[id].deadline()).min().unwrap_or(u64::MAX);
         let stuck = remaining().filter(|id| operations[*id].earliest() <= deadline).collect();
-        let why = format!("after the order {:?} none of these can be next", self.longest_order);
-        Illegal { operations: stuck, why, layer: Layer::Naive }
+        let reason = format!("after the order {:?} none of these can be next", self.longest_order);
+        Illegal { operations: stuck, reason, layer: Layer::Naive }
     }
 }

@@ -1,5 +1,5 @@
 //! Draws a few operations as text, with one line for each client process, to show which operations overlap. A bar that
-//! ends in `?` is an operation without an answer.
+//! ends in `?` is an operation without a reply.
 //!
 //! ```text
 //! process 0  |--put k=1--|
@@ -16,19 +16,19 @@ const LABEL_MAX: usize = 36;
 /// Draws the operations of `history` whose positions are listed in `operations`.
 pub fn draw(history: &History, operations: &[usize]) -> String {
     let by_id = |id: &usize| &history.operations()[*id];
-    let mut moments: Vec<u64> = operations.iter().flat_map(|id| [by_id(id).earliest(), by_id(id).deadline()]).collect();
-    moments.sort_unstable();
-    moments.dedup();
-    // The distance between the beginning and the end of each operation must leave room for its label.
+    let mut events: Vec<u64> = operations.iter().flat_map(|id| [by_id(id).earliest(), by_id(id).deadline()]).collect();
+    events.sort_unstable();
+    events.dedup();
+    // The bar between the beginning and the end of each operation must be long enough for its label.
     let mut columns: BTreeMap<u64, usize> = BTreeMap::new();
     let mut last_column = 0;
-    for moment in moments {
+    for event in events {
         let mut column = last_column + 2;
-        for operation in operations.iter().map(by_id).filter(|operation| operation.deadline() == moment) {
+        for operation in operations.iter().map(by_id).filter(|operation| operation.deadline() == event) {
             column =
                 column.max(columns.get(&operation.earliest()).unwrap_or(&0) + label(operation).chars().count() + 5);
         }
-        columns.insert(moment, column);
+        columns.insert(event, column);
         last_column = column;
     }
     let mut lines: BTreeMap<(u64, usize), Vec<char>> = BTreeMap::new();
@@ -40,11 +40,11 @@ pub fn draw(history: &History, operations: &[usize]) -> String {
         let row = (0..).find(is_free).unwrap_or(0);
         let line = lines.entry((operation.process, row)).or_default();
         line.resize(from, ' ');
-        let end_mark = if operation.deadline() == u64::MAX { '?' } else { '|' };
+        let end_symbol = if operation.deadline() == u64::MAX { '?' } else { '|' };
         let text: Vec<char> = format!("|--{}", label(operation)).chars().collect();
         let bar_length = to - from;
         line.extend((0..bar_length).map(|at| text.get(at).copied().unwrap_or('-')));
-        line.push(end_mark);
+        line.push(end_symbol);
     }
     let width = lines.keys().map(|(process, _)| process.to_string().len()).max().unwrap_or(0);
     let format_line = |((process, _), line): (&(u64, usize), &Vec<char>)| {
@@ -53,28 +53,29 @@ pub fn draw(history: &History, operations: &[usize]) -> String {
     lines.iter().map(format_line).collect()
 }
 
-/// The request and its answer in short form.
+/// The request and its replies in short form.
 pub fn label(operation: &Operation) -> String {
-    let answers = match &operation.outcome {
-        Outcome::Done { answers, .. } => &answers[..],
+    let replies = match &operation.outcome {
+        Outcome::Done { answers: replies, .. } => &replies[..],
         _ => &[],
     };
-    let verb = |(at, verb): (usize, &StoreCommand)| command_label(verb, answers.get(at));
-    let text = operation.request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ");
+    let format_command = |(at, command): (usize, &StoreCommand)| command_label(command, replies.get(at));
+    let text = operation.request.iter().enumerate().map(format_command).collect::<Vec<_>>().join("; ");
     match text.char_indices().nth(LABEL_MAX) {
         Some((end, _)) => format!("{}..", &text[..end]),
         None => text,
     }
 }
 
-/// A request with all that its answers say, because a contradiction may rest on any part.
-pub(super) fn full_label(request: &[StoreCommand], answers: &[CommandReply]) -> String {
+/// The request with every detail of its replies, because a contradiction may depend on any of them.
+pub(super) fn full_label(request: &[StoreCommand], replies: &[CommandReply]) -> String {
     let revisions = |metadata: &Option<Metadata>| {
-        let text =
-            |it: &Metadata| format!(" (created {}, modified {}, version {})", it.created, it.modified, it.version);
+        let text = |metadata: &Metadata| {
+            format!(" (created {}, modified {}, version {})", metadata.created, metadata.modified, metadata.version)
+        };
         metadata.as_ref().map(text).unwrap_or_default()
     };
-    let rest = |answer: &CommandReply| match answer {
+    let details = |reply: &CommandReply| match reply {
         CommandReply::Value { metadata, .. } => revisions(metadata),
         CommandReply::List { pairs, more } => {
             let pairs = pairs.iter().map(|(key, value, metadata)| format!(", {key}={value:?}{}", revisions(metadata)));
@@ -86,27 +87,28 @@ pub(super) fn full_label(request: &[StoreCommand], answers: &[CommandReply]) -> 
         | CommandReply::NotSwapped { modified: Some(modified) } => format!(" (modified {modified})"),
         _ => String::new(),
     };
-    let verb = |(at, verb)| command_label(verb, answers.get(at)) + &answers.get(at).map(rest).unwrap_or_default();
-    request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ")
+    let format_command =
+        |(at, command)| command_label(command, replies.get(at)) + &replies.get(at).map(details).unwrap_or_default();
+    request.iter().enumerate().map(format_command).collect::<Vec<_>>().join("; ")
 }
 
-fn command_label(verb: &StoreCommand, answer: Option<&CommandReply>) -> String {
-    let observed = match answer {
+fn command_label(command: &StoreCommand, reply: Option<&CommandReply>) -> String {
+    let observed = match reply {
         None | Some(CommandReply::Unrecorded | CommandReply::Written { .. } | CommandReply::Swapped { .. }) => {
             String::new()
         }
         Some(CommandReply::Value { value, .. }) => format!(": {value:?}"),
         Some(CommandReply::Missing) => ": none".into(),
         Some(CommandReply::Omitted) => ": too large".to_string(),
-        Some(CommandReply::Exists { there, .. }) => format!(": {there}"),
+        Some(CommandReply::Exists { there: exists, .. }) => format!(": {exists}"),
         Some(CommandReply::Count(count)) => format!(": {count}"),
         Some(CommandReply::List { pairs, .. }) => format!(": {} keys", pairs.len()),
         Some(CommandReply::Deleted { found }) => format!(": {found}"),
         Some(CommandReply::NotSwapped { .. }) => ": no".into(),
-        Some(CommandReply::Error(why)) => format!(": {why}"),
+        Some(CommandReply::Error(message)) => format!(": {message}"),
     };
     let key_text = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
-    let command_text = match verb {
+    let command_text = match command {
         StoreCommand::Get { key } => format!("get{}", key_text(key)),
         StoreCommand::Exists { key } => format!("exists{}", key_text(key)),
         StoreCommand::Count => "count".into(),

@@ -1,5 +1,5 @@
-//! Builds a *witness*, a candidate for a linearization. It takes the order in which the cluster executed its log, and
-//! inserts the reads that bypassed the log.
+//! Builds a candidate for a linearization order. It takes the order in which the cluster executed its log, and inserts
+//! the reads that bypassed the log.
 //!
 //! A read reports the revision that it saw, so it belongs after the request that created this revision and before the
 //! next change. The operations between two changes all see the same state. Their order only has to respect real time,
@@ -12,7 +12,7 @@ use crate::history::{History, Outcome};
 /// order is tried; [`super::certify`] decides whether the result is valid.
 pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     let operations = history.operations();
-    let mut reads = unlogged(history, executed).into_iter().peekable();
+    let mut reads = unlogged_reads(history, executed).into_iter().peekable();
     let mut replay = Replay::new(history);
     let mut order = Vec::with_capacity(operations.len());
     // The index in `order` of the first operation after the latest change.
@@ -37,7 +37,7 @@ pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
 }
 
 /// The completed operations that did not go through the log, as sorted pairs of (observed revision, operation).
-fn unlogged(history: &History, executed: &[usize]) -> Vec<(u64, usize)> {
+fn unlogged_reads(history: &History, executed: &[usize]) -> Vec<(u64, usize)> {
     let mut logged = vec![false; history.operations().len()];
     executed.iter().for_each(|id| logged[*id] = true);
     let reads = history.operations().iter().enumerate().filter_map(|(id, operation)| match operation.outcome {

@@ -1,14 +1,15 @@
-//! Orders operations by revision: every answer contains the revision at which the operation took effect.
+//! Orders operations by revision: every reply contains the revision at which the operation took effect.
 //!
 //! A request that changed something has its own revision. Operations that changed nothing saw the state at their
 //! revision; they commute, so between two changes they are ordered by when they began. The remaining revisions are
-//! *gaps*: no answer claims to have created them. Each gap must be filled by a write with an unknown outcome. That
-//! write is the gap's *filler*. If an answer shows that a key was last written at a gap's revision, the filler must
-//! write that key, and must write the observed value if one is known. The remaining possibilities are searched depth
-//! first, with a budget. Of several writes that differ only in values that nobody observes, a gap tries just one.
+//! *gaps*: no operation with a known outcome has created them. Each gap must be filled by a write with an unknown
+//! outcome. That write is the gap's *filler*. If a reply shows that a key was last written at a gap's revision, the
+//! filler must write that key, and must write the observed value if one is known. The remaining possibilities are
+//! searched depth first, with a budget. If several writes differ only in values that nobody observes, only one of them
+//! is tried for a gap.
 //!
-//! If this search rejects a history, the verdict is final. Revisions are part of every answer, so an order that
-//! contradicts the revisions cannot reproduce the answers either.
+//! If this search rejects a history, the verdict is final. Revisions are part of every reply, so an order that
+//! contradicts the revisions cannot reproduce the replies either.
 
 use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{CommandReply, Data, History, Operation, Outcome, StoreCommand};
@@ -28,7 +29,7 @@ pub enum OrderError {
     Undecided(String),
 }
 
-/// Finds an order whose replay gives the recorded answers.
+/// Finds an order whose replay gives the recorded replies.
 pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     let steps = steps(history)?;
     check_real_time(history, &steps).map_err(OrderError::Illegal)?;
@@ -40,7 +41,7 @@ pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
 enum Step {
     /// The number of an operation whose outcome is [`Outcome::Done`].
     Known(usize),
-    /// A revision that no answer claims, so a request with an unknown outcome created it.
+    /// A revision that no operation with a known outcome has created, so one with an unknown outcome must have.
     Gap(u64),
 }
 
@@ -52,33 +53,33 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     let mut readers = Vec::new();
     let mut highest = (0, None);
     for (id, operation) in operations.iter().enumerate() {
-        let Outcome::Done { revision, answers } = &operation.outcome else { continue };
+        let Outcome::Done { revision, answers: replies } = &operation.outcome else { continue };
         let Some(revision) = *revision else {
             return Err(OrderError::Undecided(format!("operation {id} has no revision")));
         };
         if revision > highest.0 {
             highest = (revision, Some(id));
         }
-        if !answers.iter().any(CommandReply::changed) {
+        if !replies.iter().any(CommandReply::changed) {
             readers.push((revision, operation.earliest(), id));
         } else if let Some(other) = writers.insert(revision, id) {
-            let why = format!("both claim to have made revision {revision}");
-            return Err(OrderError::Illegal(Illegal { operations: vec![other, id], why, layer: Layer::Revision }));
+            let reason = format!("both claim to have made revision {revision}");
+            return Err(OrderError::Illegal(Illegal { operations: vec![other, id], reason, layer: Layer::Revision }));
         }
     }
-    let unknown_writes = operations.iter().filter(|operation| may_fill(operation)).count();
+    let unknown_writes = operations.iter().filter(|operation| may_fill_gap(operation)).count();
     let (last_revision, highest_id) = highest;
     if last_revision > (writers.len() + unknown_writes) as u64 {
         let writers = writers.len();
         let id = highest_id.expect("some operation has the highest revision");
-        let why = format!(
+        let reason = format!(
             "revision {last_revision} is shown; {writers} changes are known and {unknown_writes} more are possible"
         );
-        return Err(OrderError::Illegal(Illegal { operations: vec![id], why, layer: Layer::Revision }));
+        return Err(OrderError::Illegal(Illegal { operations: vec![id], reason, layer: Layer::Revision }));
     }
     if let Some(id) = writers.get(&0) {
-        let why = "a change has no revision of its own".to_string();
-        return Err(OrderError::Illegal(Illegal { operations: vec![*id], why, layer: Layer::Revision }));
+        let reason = "a change has no revision of its own".to_string();
+        return Err(OrderError::Illegal(Illegal { operations: vec![*id], reason, layer: Layer::Revision }));
     }
     readers.sort_unstable();
     let mut readers = readers.into_iter().peekable();
@@ -93,8 +94,8 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     Ok(steps)
 }
 
-/// Whether an operation might have created a revision that no answer claims.
-fn may_fill(operation: &Operation) -> bool {
+/// Whether an operation might fill a gap, because it is a write with an unknown outcome.
+fn may_fill_gap(operation: &Operation) -> bool {
     operation.outcome == Outcome::Unknown && !operation.is_read()
 }
 
@@ -105,8 +106,8 @@ fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     for step in steps {
         let Step::Known(id) = *step else { continue };
         if let Some(before) = last_begun.filter(|before| operations[*before].earliest() > operations[id].deadline()) {
-            let why = format!("by their revisions, {REAL_TIME_VIOLATION}");
-            return Err(Illegal { operations: vec![before, id], why, layer: Layer::Revision });
+            let reason = format!("by their revisions, {REAL_TIME_VIOLATION}");
+            return Err(Illegal { operations: vec![before, id], reason, layer: Layer::Revision });
         }
         if last_begun.is_none_or(|before| operations[before].earliest() < operations[id].earliest()) {
             last_begun = Some(id);
@@ -115,7 +116,7 @@ fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     Ok(())
 }
 
-/// What answers reveal about a gap: the keys written at that revision, each with its value if that is known.
+/// What replies reveal about a gap: the keys written at that revision, each with its value if that is known.
 type Evidence<'a> = Vec<(&'a Data, Option<&'a Data>)>;
 
 struct Search<'a> {
@@ -214,7 +215,7 @@ impl<'a> Search<'a> {
             });
             Illegal {
                 operations: next_known.into_iter().collect(),
-                why: format!("revision {revision} is shown, and nothing can have made it"),
+                reason: format!("revision {revision} is shown, and nothing can have made it"),
                 layer: Layer::Revision,
             }
         });
@@ -253,36 +254,37 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A request without its unobserved values. The flag says that the value of that verb is left out.
+/// A request without its unobserved values. For each command, the flag says whether its value was removed.
 type Effect = Vec<(StoreCommand, bool)>;
 
-/// The effect of each write with an unknown outcome. Writes with equal effects can swap places in any order: both have
-/// begun before the earlier gap, and no answer or comparison tells them apart.
+/// The effect of each write with an unknown outcome. Writes with equal effects are interchangeable between two gaps:
+/// both have begun before the earlier gap, and no reply or comparison distinguishes them.
 fn effects(history: &History) -> BTreeMap<usize, Effect> {
     let observed = observed_values(history);
-    let effect = |verb: &StoreCommand| {
-        let mut verb = verb.clone();
-        match (&mut verb, &observed) {
+    let effect = |command: &StoreCommand| {
+        let mut command = command.clone();
+        match (&mut command, &observed) {
             (StoreCommand::Put { value, .. } | StoreCommand::Cas { value, .. }, Some(observed))
                 if !observed.contains(value) =>
             {
                 *value = Data::default();
-                (verb, true)
+                (command, true)
             }
-            _ => (verb, false),
+            _ => (command, false),
         }
     };
-    let writes = history.operations().iter().enumerate().filter(|(_, operation)| may_fill(operation));
+    let writes = history.operations().iter().enumerate().filter(|(_, operation)| may_fill_gap(operation));
     writes.map(|(id, operation)| (id, operation.request.iter().map(effect).collect())).collect()
 }
 
-/// The values that are read or compared. `None` if any value may matter: as a part of a longer one, or by its length.
+/// The values that are read or compared. Returns `None` if any value may matter, either as a part of a longer value
+/// after an append, or because its length has truncated a reply.
 fn observed_values(history: &History) -> Option<BTreeSet<&Data>> {
     let mut observed = BTreeSet::new();
     for Operation { request, outcome, .. } in history.operations() {
-        let answers = if let Outcome::Done { answers, .. } = outcome { &answers[..] } else { &[] };
-        for (position, verb) in request.iter().enumerate() {
-            match (verb, answers.get(position)) {
+        let replies = if let Outcome::Done { answers: replies, .. } = outcome { &replies[..] } else { &[] };
+        for (position, command) in request.iter().enumerate() {
+            match (command, replies.get(position)) {
                 (StoreCommand::Append { .. }, _) | (_, Some(CommandReply::Omitted)) => return None,
                 (StoreCommand::List { limit, .. }, Some(CommandReply::List { pairs, more })) => {
                     if *more && pairs.len() < *limit as usize {
@@ -322,7 +324,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             }
         });
     }
-    let unknown_writes: Vec<usize> = (0..operations.len()).filter(|id| may_fill(&operations[*id])).collect();
+    let unknown_writes: Vec<usize> = (0..operations.len()).filter(|id| may_fill_gap(&operations[*id])).collect();
     let is_candidate = |id: &usize, deadline: u64, evidence: &Evidence<'_>| {
         let operation = &operations[*id];
         operation.began.event < deadline && evidence.iter().all(|(key, value)| could_write(operation, key, *value))
@@ -344,11 +346,11 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
     fillers
 }
 
-/// Calls `report` for each write that the operation's answers reveal, with its revision, key and value (if known).
+/// Calls `report` for each write that the operation's replies reveal, with its revision, key and value (if known).
 fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, Option<&'a Data>)) {
-    let Outcome::Done { answers, .. } = &operation.outcome else { return };
-    for (verb, answer) in operation.request.iter().zip(answers) {
-        match (verb, answer) {
+    let Outcome::Done { answers: replies, .. } = &operation.outcome else { return };
+    for (command, reply) in operation.request.iter().zip(replies) {
+        match (command, reply) {
             (StoreCommand::Get { key }, CommandReply::Value { value, metadata: Some(metadata) }) => {
                 report(metadata.modified, key, Some(value));
                 report(metadata.created, key, None);
@@ -372,7 +374,7 @@ fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &
 
 /// Whether an operation could write this key, and this value if one is given.
 fn could_write(operation: &Operation, key: &Data, value: Option<&Data>) -> bool {
-    operation.request.iter().any(|verb| match verb {
+    operation.request.iter().any(|command| match command {
         StoreCommand::Put { key: written, value: new } | StoreCommand::Cas { key: written, value: new, .. } => {
             written == key && value.is_none_or(|value| value == new)
         }

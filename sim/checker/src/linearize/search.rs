@@ -11,7 +11,7 @@
 //! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If another write overwrites
 //!   the key while the blind write is pending, the blind write might have taken effect just before, unobserved. The
 //!   overwrite *absorbs* the blind write, which is then marked as *silent*. Only at the end of a silent write does the
-//!   search decide whether that write took effect at the marked moment.
+//!   search decide whether that write took effect at the marked point.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
 //! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has taken the
 //!   same operations with a known outcome, but it has taken fewer operations with an unknown outcome, or has marked
@@ -29,7 +29,7 @@ use super::{
 
 /// Maximum number of steps in a search. A step tests one operation against one state.
 pub const STEPS_MAX: u64 = 40_000_000;
-/// Maximum size of the stored search states, in words.
+/// Maximum size of the stored search states, in 64-bit words.
 const WORDS_MAX: usize = 64 << 20;
 
 /// The result of a search.
@@ -321,7 +321,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 // known outcome is postponed only if a later write can absorb it.
                 let can_wait =
                     op != ending && (deadline == u64::MAX || blind_write_key != NONE && self.is_simple_register);
-                if can_wait && !absorbs && !self.is_wanted(state, next) {
+                if can_wait && !absorbs && !self.is_change_needed(state, next) {
                     continue;
                 }
                 // Of equal operations, the one with the earliest deadline goes first: the others can do the same later.
@@ -358,7 +358,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Whether any operation needs the state `to`, or needs the state to differ from `from`.
-    fn is_wanted(&mut self, from: u32, to: u32) -> bool {
+    fn is_change_needed(&mut self, from: u32, to: u32) -> bool {
         let has_appends = self.component.values.has_appends();
         let is_needed = |value: u32| match has_appends {
             true => !self.component.values.is_junk(value),
@@ -451,7 +451,7 @@ impl<'c, 'h> Search<'c, 'h> {
         Some(next)
     }
 
-    /// Ends a silent operation, by deciding that it took effect at the moment when it was marked as silent.
+    /// Ends a silent operation, by deciding that it took effect at the point where it was marked as silent.
     fn end_silently(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
         self.undo_log.push(UndoEntry::SilentEnd(op as u32));
@@ -533,7 +533,7 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// The order in which operations took effect. An operation that ended silently is placed at the moment when it was
+    /// The order in which operations took effect. An operation that ended silently is placed at the point where it was
     /// marked as silent.
     fn order(&self) -> Vec<usize> {
         let mut ended_silently = vec![false; self.component.ops.len()];

@@ -1,7 +1,7 @@
 //! Assigns a number to each state of a component, and caches the effect of each operation on each state.
 //!
 //! A *component* is a set of keys that can be checked independently of all others. A *register* is a component with one
-//! key, in which each operation has one verb (such as a get or a put). In a register, a state's number is the key's
+//! key, in which each operation has one command (such as a get or a put). In a register, a state's number is the key's
 //! interned value. In other components, the states are stored in one long list, and numbered by their position.
 
 use super::{

@@ -45,31 +45,31 @@ pub(super) struct Sample {
 impl Sample {
     /// Generates `count` operations on one store. An operation normally begins, then takes effect, and then ends. But
     /// some operations never take effect, and some never end.
-    fn draw(seed: u64, count: usize) -> Sample {
+    fn generate(seed: u64, count: usize) -> Sample {
         Sample::of(seed, count, request)
     }
 
     /// Generates a sample with a custom request generator, which receives the request number.
-    pub(super) fn of(seed: u64, count: usize, draw_request: fn(&mut Random, usize) -> Vec<StoreCommand>) -> Sample {
-        let mut draw = Random::new(seed);
-        let delay_spread = 1 + draw.below(40);
-        let unknown_percent = draw.below(30);
-        let not_done_percent = draw.below(15);
+    pub(super) fn of(seed: u64, count: usize, generate_request: fn(&mut Random, usize) -> Vec<StoreCommand>) -> Sample {
+        let mut rng = Random::new(seed);
+        let delay_spread = 1 + rng.below(40);
+        let unknown_percent = rng.below(30);
+        let not_done_percent = rng.below(15);
         let mut planned: Vec<PlannedOperation> = Vec::new();
         let mut effect_times = Vec::new();
         for id in 0..count {
-            let began = 10 * (draw.below(count * 10) as u64);
-            let effect_time = began + 1 + draw.below(delay_spread * 10) as u64;
-            let ended = effect_time + 1 + draw.below(delay_spread * 10) as u64;
-            let request = draw_request(&mut draw, id);
+            let began = 10 * (rng.below(count * 10) as u64);
+            let effect_time = began + 1 + rng.below(delay_spread * 10) as u64;
+            let ended = effect_time + 1 + rng.below(delay_spread * 10) as u64;
+            let request = generate_request(&mut rng, id);
             let outcome = Outcome::Unknown;
             planned.push(PlannedOperation { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
-            if draw.percent(not_done_percent) {
+            if rng.percent(not_done_percent) {
                 planned[id].outcome = Outcome::NotDone;
-            } else if draw.percent(unknown_percent) {
+            } else if rng.percent(unknown_percent) {
                 planned[id].ended = None;
-                if draw.percent(60) {
-                    effect_times.push((effect_time + draw.below(200) as u64, id));
+                if rng.percent(60) {
+                    effect_times.push((effect_time + rng.below(200) as u64, id));
                 }
             } else {
                 planned[id].outcome = Outcome::Done { revision: None, answers: Vec::new() };
@@ -79,10 +79,10 @@ impl Sample {
         effect_times.sort_unstable();
         let mut store = Store::default();
         for &(_, id) in &effect_times {
-            let mut answers = Vec::new();
-            store.perform(&planned[id].request, &mut answers, &mut Vec::new());
+            let mut replies = Vec::new();
+            store.perform(&planned[id].request, &mut replies, &mut Vec::new());
             if planned[id].ended.is_some() {
-                planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
+                planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers: replies };
             }
         }
         Sample { planned, effect_order: effect_times.into_iter().map(|(_, id)| id).collect() }
@@ -117,40 +117,40 @@ impl Sample {
     }
 }
 
-fn request(draw: &mut Random, id: usize) -> Vec<StoreCommand> {
-    let command_count = if draw.percent(15) { 2 + draw.below(2) } else { 1 };
-    (0..command_count).map(|position| store_command(draw, id * 4 + position)).collect()
+fn request(rng: &mut Random, id: usize) -> Vec<StoreCommand> {
+    let command_count = if rng.percent(15) { 2 + rng.below(2) } else { 1 };
+    (0..command_count).map(|position| store_command(rng, id * 4 + position)).collect()
 }
 
 fn writes_a_key_twice(request: &[StoreCommand]) -> bool {
-    let keys: Vec<_> = request.iter().filter(|verb| verb.writes()).map(StoreCommand::key).collect();
+    let keys: Vec<_> = request.iter().filter(|command| command.writes()).map(StoreCommand::key).collect();
     (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
 }
 
-fn store_command(draw: &mut Random, number: usize) -> StoreCommand {
-    let key = Data::from(["a", "b", "c"][draw.below(3)]);
+fn store_command(rng: &mut Random, number: usize) -> StoreCommand {
+    let key = Data::from(["a", "b", "c"][rng.below(3)]);
     // Most values are unique. The others are shared by several writes, so a read of one does not identify its write.
     let value =
-        |draw: &mut Random| if draw.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
-    match draw.below(10) {
-        0..4 => StoreCommand::Put { value: value(draw), key },
+        |rng: &mut Random| if rng.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
+    match rng.below(10) {
+        0..4 => StoreCommand::Put { value: value(rng), key },
         4 => StoreCommand::Delete { key },
         5 => {
-            let expected = (!draw.percent(40)).then(|| Data::from("same"));
-            StoreCommand::Cas { value: value(draw), key, expected }
+            let expected = (!rng.percent(40)).then(|| Data::from("same"));
+            StoreCommand::Cas { value: value(rng), key, expected }
         }
         6 => StoreCommand::Exists { key },
-        7 if draw.percent(50) => StoreCommand::Count,
-        7 => list(draw, key),
+        7 if rng.percent(50) => StoreCommand::Count,
+        7 => list(rng, key),
         _ => StoreCommand::Get { key },
     }
 }
 
 /// A random list request.
-pub(super) fn list(draw: &mut Random, key: Data) -> StoreCommand {
-    let prefix = if draw.percent(50) { key } else { "".into() };
-    let from = if draw.percent(30) { Data::from(["a\0", "b", "d"][draw.below(3)]) } else { "".into() };
-    StoreCommand::List { prefix, limit: 1 + draw.below(3) as u32, from, keys_only: draw.percent(30) }
+pub(super) fn list(rng: &mut Random, key: Data) -> StoreCommand {
+    let prefix = if rng.percent(50) { key } else { "".into() };
+    let from = if rng.percent(30) { Data::from(["a\0", "b", "d"][rng.below(3)]) } else { "".into() };
+    StoreCommand::List { prefix, limit: 1 + rng.below(3) as u32, from, keys_only: rng.percent(30) }
 }
 
 /// Ways to falsify a history. Each corresponds to a bug that a cluster could have.
@@ -158,7 +158,7 @@ pub(super) fn list(draw: &mut Random, key: Data) -> StoreCommand {
 pub(super) enum Mutation {
     /// A read returns an earlier state: a stale read.
     OlderValue,
-    /// Two operations get each other's answers.
+    /// Two operations get each other's replies.
     SwappedOutputs,
     /// A request takes effect a second time, and later operations see that effect.
     DoubledEffect,
@@ -181,65 +181,69 @@ pub(super) const MUTATIONS: [Mutation; 6] = [
 
 impl Mutation {
     /// Falsifies a sample, if it contains a suitable operation.
-    pub(super) fn apply(self, sample: &mut Sample, draw: &mut Random) -> Option<()> {
+    pub(super) fn apply(self, sample: &mut Sample, rng: &mut Random) -> Option<()> {
         let done = sample.done();
-        let pick = |draw: &mut Random, among: &[usize]| (!among.is_empty()).then(|| among[draw.below(among.len())]);
+        let pick = |rng: &mut Random, candidates: &[usize]| {
+            (!candidates.is_empty()).then(|| candidates[rng.below(candidates.len())])
+        };
         match self {
             Mutation::OlderValue => {
                 let reads: Vec<usize> = done
                     .into_iter()
                     .filter(|id| !sample.planned[*id].request.iter().any(StoreCommand::writes))
                     .collect();
-                let id = pick(draw, &reads)?;
+                let id = pick(rng, &reads)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
-                let earlier = draw.below(position + 1);
+                let earlier = rng.below(position + 1);
                 let prefix = sample.effect_order[..earlier].to_vec();
                 let mut store = Store::default();
                 for other in prefix {
                     store.perform(&sample.planned[other].request, &mut Vec::new(), &mut Vec::new());
                 }
-                let mut answers = Vec::new();
-                store.perform(&sample.planned[id].request, &mut answers, &mut Vec::new());
-                sample.planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
+                let mut replies = Vec::new();
+                store.perform(&sample.planned[id].request, &mut replies, &mut Vec::new());
+                sample.planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers: replies };
             }
             Mutation::SwappedOutputs => {
-                let one = pick(draw, &done)?;
+                let first_id = pick(rng, &done)?;
                 let same_length: Vec<usize> = done
                     .iter()
                     .copied()
-                    .filter(|id| *id != one && sample.planned[*id].request.len() == sample.planned[one].request.len())
+                    .filter(|id| {
+                        *id != first_id && sample.planned[*id].request.len() == sample.planned[first_id].request.len()
+                    })
                     .collect();
-                let other_id = pick(draw, &same_length)?;
-                let outcome = sample.planned[one].outcome.clone();
-                sample.planned[one].outcome = std::mem::replace(&mut sample.planned[other_id].outcome, outcome);
+                let other_id = pick(rng, &same_length)?;
+                let outcome = sample.planned[first_id].outcome.clone();
+                sample.planned[first_id].outcome = std::mem::replace(&mut sample.planned[other_id].outcome, outcome);
             }
             Mutation::DoubledEffect => {
                 let writes: Vec<usize> = done
                     .into_iter()
                     .filter(|id| sample.planned[*id].request.iter().any(StoreCommand::writes))
                     .collect();
-                let id = pick(draw, &writes)?;
+                let id = pick(rng, &writes)?;
                 let position = sample.effect_order.iter().position(|other| *other == id)?;
-                let repeat_at = position + 1 + draw.below(sample.effect_order.len() - position);
+                let repeat_at = position + 1 + rng.below(sample.effect_order.len() - position);
                 sample.effect_order.insert(repeat_at, id);
                 replay(sample, None);
                 sample.effect_order.remove(repeat_at);
             }
             Mutation::FalseNotDone => {
-                let id = pick(draw, &done)?;
+                let id = pick(rng, &done)?;
                 sample.planned[id].outcome = Outcome::NotDone;
                 sample.effect_order.retain(|other| *other != id);
             }
             Mutation::TooEarly => {
-                let id = pick(draw, &done)?;
+                let id = pick(rng, &done)?;
                 let planned = &mut sample.planned[id];
-                let span = planned.ended.expect("a completed operation has an end time") - planned.began;
-                let shift = 200 + draw.below(1000) as u64;
+                let duration = planned.ended.expect("a completed operation has an end time") - planned.began;
+                let shift = 200 + rng.below(1000) as u64;
                 planned.began = planned.began.saturating_sub(shift);
-                planned.ended = Some(planned.began + 1 + draw.below(span as usize) as u64);
+                planned.ended = Some(planned.began + 1 + rng.below(duration as usize) as u64);
             }
             Mutation::LostWrite => {
-                let id = pick(draw, &done)?;
+                let id = pick(rng, &done)?;
                 replay(sample, Some(id));
             }
         }
@@ -247,18 +251,18 @@ impl Mutation {
     }
 }
 
-/// Recomputes all answers in the order in which the operations took effect. An operation that takes effect twice keeps
-/// its first answers. The effects of the operation `lost` are invisible to other operations.
+/// Recomputes all replies in the order in which the operations took effect. An operation that takes effect twice keeps
+/// its first replies. The effects of the operation `lost` are invisible to other operations.
 fn replay(sample: &mut Sample, lost: Option<usize>) {
     let mut store = Store::default();
-    let mut answered = vec![false; sample.planned.len()];
+    let mut has_reply = vec![false; sample.planned.len()];
     for id in sample.effect_order.clone() {
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         let before = store.clone();
-        store.perform(&sample.planned[id].request, &mut answers, &mut Vec::new());
-        let is_first_time = !std::mem::replace(&mut answered[id], true);
+        store.perform(&sample.planned[id].request, &mut replies, &mut Vec::new());
+        let is_first_time = !std::mem::replace(&mut has_reply[id], true);
         if is_first_time && matches!(sample.planned[id].outcome, Outcome::Done { .. }) {
-            sample.planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
+            sample.planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers: replies };
         }
         if lost == Some(id) {
             store = before;
@@ -284,7 +288,7 @@ fn naive_accepts(history: &History) -> bool {
             true
         }
         Err(naive::OrderError::Illegal(_)) => false,
-        Err(naive::OrderError::Undecided(why)) => panic!("a small history must be decidable: {why}\n{history}"),
+        Err(naive::OrderError::Undecided(reason)) => panic!("a small history must be decidable: {reason}\n{history}"),
     }
 }
 
@@ -298,14 +302,16 @@ fn revision_accepts(history: &History) -> bool {
             assert!(!illegal.operations.is_empty(), "{illegal:?}\n{history}");
             false
         }
-        Err(revision::OrderError::Undecided(why)) => panic!("a small history must be decidable: {why}\n{history}"),
+        Err(revision::OrderError::Undecided(reason)) => {
+            panic!("a small history must be decidable: {reason}\n{history}")
+        }
     }
 }
 
 #[test]
 fn every_layer_accepts_the_histories_of_an_atomic_object() {
     for seed in 0..1500 {
-        let sample = Sample::draw(seed, 4 + seed as usize % 13);
+        let sample = Sample::generate(seed, 4 + seed as usize % 13);
         let (history, executed) = sample.history();
         assert!(naive_accepts(&history), "seed {seed}\n{history}");
         assert!(revision_accepts(&history), "seed {seed}\n{history}");
@@ -326,7 +332,7 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
         let mut tried = 0;
         let mut caught_without_revisions = 0;
         for seed in 0..1500 {
-            let mut sample = Sample::draw(seed, 4 + seed as usize % 11);
+            let mut sample = Sample::generate(seed, 4 + seed as usize % 11);
             if mutation.apply(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
                 continue;
             }
@@ -350,11 +356,11 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
     }
 }
 
-/// Builds a history from tuples of (start time, end time, verb, outcome).
+/// Builds a history from tuples of (start time, end time, command, outcome).
 fn history(operations: Vec<(u64, Option<u64>, StoreCommand, Outcome)>) -> History {
-    let planned = operations.into_iter().enumerate().map(|(id, (began, ended, verb, outcome))| PlannedOperation {
+    let planned = operations.into_iter().enumerate().map(|(id, (began, ended, command, outcome))| PlannedOperation {
         process: id as u64,
-        request: vec![verb],
+        request: vec![command],
         outcome,
         began,
         ended,
@@ -392,7 +398,7 @@ fn stale_read_is_reported_with_the_missed_write() {
         (4, Some(5), get(), value("a", 1, (1, 1, 1))),
     ]));
     assert_eq!(illegal.operations, [2, 1]);
-    assert!(illegal.why.contains("ended before"), "{}", illegal.why);
+    assert!(illegal.reason.contains("ended before"), "{}", illegal.reason);
 }
 
 #[test]
@@ -434,7 +440,7 @@ fn unknown_write_takes_effect_only_after_its_invocation() {
 #[test]
 fn revision_without_possible_writer_is_illegal() {
     let illegal = illegal(&history(vec![(0, Some(1), put("a"), written(2))]));
-    assert!(illegal.why.contains("revision 2"), "{}", illegal.why);
+    assert!(illegal.reason.contains("revision 2"), "{}", illegal.reason);
 }
 
 #[test]
@@ -449,19 +455,19 @@ fn unknown_writes_of_unread_values_are_not_tried_in_every_order() {
 
 #[test]
 fn search_over_budget_is_undecided() {
-    let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
+    let done = |reply| Outcome::Done { revision: None, answers: vec![reply] };
     let written = || done(CommandReply::Written { modified: None });
     let history = history((0..30).map(|at| (at, Some(40 + at), put(["a", "b"][at as usize % 2]), written())).collect());
     assert!(check(&history).is_ok());
     let over_budget = blackbox::order(&history, blackbox::Method::Search, 3);
-    assert!(matches!(over_budget, Err(blackbox::OrderError::Undecided(why)) if why.contains("30 operations")));
+    assert!(matches!(over_budget, Err(blackbox::OrderError::Undecided(reason)) if reason.contains("30 operations")));
 }
 
 /// Checks that a history of 10,000 operations is decided by a layer that needs a single pass. The test does not measure
 /// the running time, because that would be flaky.
 #[test]
 fn large_histories_need_one_pass() {
-    let sample = Sample::draw(7, 10_000);
+    let sample = Sample::generate(7, 10_000);
     let (history, executed) = sample.history();
     let verdict = check_with_linearization_order(&history, &executed);
     assert!(matches!(verdict, Verdict::Ok { layer: Layer::ReportedOrder, .. }));
@@ -474,7 +480,7 @@ fn large_histories_need_one_pass() {
     assert!(matches!(check(&known.history().0), Verdict::Ok { layer: Layer::Revision, .. }));
 }
 
-/// The model is an independent implementation of the store's specification, so both must give the same answers.
+/// The model is an independent implementation of the store's specification, so both must give the same replies.
 #[test]
 fn model_matches_real_store() {
     use crate::history::store::{decode_outcome, encode_request};
@@ -483,10 +489,10 @@ fn model_matches_real_store() {
         service::{ApplyContext, Service, Watchable},
     };
     use iosdb_store as store;
-    let mut draw = Random::new(5);
+    let mut rng = Random::new(5);
     let mut real = store::Store::default();
     let mut model = Store::default();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     let mut undo = Vec::new();
     let large = |text: &str| Data::from(&*text.repeat(700 << 10));
     for at in 0..3000 {
@@ -496,10 +502,10 @@ fn model_matches_real_store() {
             }
             2004 => ["w", "x", "y", "a", "z"].map(|key| StoreCommand::Get { key: key.into() }).to_vec(),
             2005 => vec![StoreCommand::list("", 100), StoreCommand::Get { key: "a".into() }],
-            // The store refuses a request that writes a key twice.
-            _ => std::iter::from_fn(|| Some(request(&mut draw, at)))
-                .find(|request| !writes_a_key_twice(request))
-                .unwrap(),
+            // The store rejects a request that writes a key twice.
+            _ => {
+                std::iter::from_fn(|| Some(request(&mut rng, at))).find(|request| !writes_a_key_twice(request)).unwrap()
+            }
         };
         let context =
             ApplyContext { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
@@ -510,11 +516,11 @@ fn model_matches_real_store() {
         } else {
             real.query(&encoded, &mut reply);
         }
-        model.perform(&request, &mut answers, &mut undo);
-        let expected = Outcome::Done { revision: Some(model.revision()), answers: answers.clone() };
+        model.perform(&request, &mut replies, &mut undo);
+        let expected = Outcome::Done { revision: Some(model.revision()), answers: replies.clone() };
         assert_eq!(decode_outcome(&request, real.revision(), &reply).unwrap(), expected, "{request:?}");
     }
-    assert!(answers.len() < 5 && model.revision() > 1000, "most requests write");
+    assert!(replies.len() < 5 && model.revision() > 1000, "most requests write");
     model.revert(&mut undo, 0, 0);
     assert_eq!(model, Store::default(), "all changes can be reverted");
 }
@@ -528,18 +534,18 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         revision: Some(revision),
         answers: vec![CommandReply::Written { modified: Some(revision) }],
     };
-    let saw = |revision, value: &str| {
+    let read_outcome = |revision, value: &str| {
         let metadata = Some(Metadata { created: 1, modified: revision, version: revision });
         Outcome::Done { revision: Some(revision), answers: vec![CommandReply::Value { value: value.into(), metadata }] }
     };
     for (is_stale, read_before_second_put, outcome, is_legal) in [
-        (true, false, saw(1, "a"), true),
-        (true, false, saw(2, "b"), true),
-        (false, false, saw(2, "b"), true),
-        (false, false, saw(1, "a"), false),
-        (true, false, saw(1, "b"), false),
-        (true, true, saw(1, "a"), true),
-        (true, true, saw(2, "b"), false),
+        (true, false, read_outcome(1, "a"), true),
+        (true, false, read_outcome(2, "b"), true),
+        (false, false, read_outcome(2, "b"), true),
+        (false, false, read_outcome(1, "a"), false),
+        (true, false, read_outcome(1, "b"), false),
+        (true, true, read_outcome(1, "a"), true),
+        (true, true, read_outcome(2, "b"), false),
     ] {
         let mut history = History::new();
         let first = history.invoke(0, 0, put("a"));

@@ -48,11 +48,11 @@ pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, KeyAccesses<'_>> = BTreeMap::new();
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::Out) {
         let has_one_command = operation.request.len() == 1;
-        for verb in &operation.request {
+        for command in &operation.request {
             // A count or list request reads many keys. If the history contains one, no write is left out.
-            let Some(name) = verb.key() else { return };
+            let Some(name) = command.key() else { return };
             let key = keys.entry(name).or_default();
-            match access(id, operation, verb, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_command) {
+            match access(id, operation, command, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_command) {
                 Some(access) => key.accesses.push(access),
                 None => key.has_unsupported_operations = true,
             }
@@ -67,9 +67,9 @@ pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     }
 }
 
-fn access<'h>(id: usize, operation: &'h Operation, verb: &'h StoreCommand, is_unknown: bool) -> Option<Access<'h>> {
+fn access<'h>(id: usize, operation: &'h Operation, command: &'h StoreCommand, is_unknown: bool) -> Option<Access<'h>> {
     let observed = match &operation.outcome {
-        Outcome::Done { answers, .. } if !is_unknown => answers.first()?,
+        Outcome::Done { answers: replies, .. } if !is_unknown => replies.first()?,
         _ => &CommandReply::Unrecorded,
     };
     let deadline = if is_unknown { u64::MAX } else { operation.deadline() };
@@ -84,7 +84,7 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h StoreCommand, is_un
         writes: None,
         appends: false,
     };
-    match (verb, observed) {
+    match (command, observed) {
         (StoreCommand::Get { .. }, CommandReply::Value { value, .. }) => {
             Some(Access { observes: Some(Some(value)), ..base })
         }

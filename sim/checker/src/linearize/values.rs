@@ -1,9 +1,9 @@
 //! Represents values as numbers, so that values which no operation can distinguish share one number.
 //!
 //! The observable values of a key are known beforehand: the results of reads, and the expected values of
-//! compare-and-swap. Any other value is *junk*, unless appends can turn it into an observable one. With appends, a
-//! value is represented by a range in the sorted list of observed values: the range holds all observed values that
-//! start with this value.
+//! compare-and-swap. All other values of the key share one number, called *junk*, unless appends can turn them into an
+//! observable value. With appends, a value is represented by a range in the sorted list of observed values: the range
+//! holds all observed values that start with this value.
 //!
 //! A *component* is a part of the history that shares no keys with the rest, and is checked on its own.
 

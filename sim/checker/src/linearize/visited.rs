@@ -8,7 +8,7 @@ use super::space::mix;
 
 /// A lookup compares at most this many states of a hash chain.
 const CHAIN_MAX: u32 = 64;
-/// Stands for a missing state.
+/// Marks the end of a hash chain, or an empty bucket.
 const NONE: u32 = u32::MAX;
 
 /// The visited search states.

@@ -2,11 +2,10 @@
 //! and Korach, *Testing shared memories* (1997).
 //!
 //! A write and the reads of its value form a group, because no other write can come between them. The paper calls such
-//! a group a *cluster*. Its *zone* is the interval between the earliest end and the latest beginning of its
-//! operations. If the end comes first, this is a *forward* zone, during which the key holds the value. Otherwise it is
-//! a *backward* zone, and all operations of the cluster can take effect at any one moment in it. An order exists if and
-//! only if no read ends before its write begins, no two forward zones overlap, and no backward zone lies within a
-//! forward one.
+//! a group a *cluster*. Its *zone* is the interval between the earliest end and the latest beginning of its operations.
+//! If the end comes first, this is a *forward* zone, during which the key holds the value. Otherwise it is a *backward*
+//! zone, and all operations of the cluster can take effect at any single point in it. An order exists if and only if no
+//! read ends before its write begins, no two forward zones overlap, and no backward zone lies within a forward one.
 //!
 //! A write with an unknown outcome is treated as if it never ended. Such a write is ignored if nobody read its value.
 
@@ -46,9 +45,9 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
         operation_ids.dedup();
         operation_ids
     };
-    let contradiction = |one: &Cluster, other: &Cluster| {
-        let mut both = operation_ids(one);
-        both.extend(operation_ids(other));
+    let contradiction = |first_cluster: &Cluster, second_cluster: &Cluster| {
+        let mut both = operation_ids(first_cluster);
+        both.extend(operation_ids(second_cluster));
         both.sort_unstable();
         both.dedup();
         Some(Err(both))

@@ -1,4 +1,4 @@
-//! Builds simulators that contain the mutants, and runs a search with each bug.
+//! Builds simulators that contain the mutants, and runs a search for each mutant.
 
 use super::{Simulator, Spec, Tree, switches};
 use std::{
@@ -14,7 +14,7 @@ use std::{
     thread,
 };
 
-/// The cargo profile for a build with one bug. It is optimised for quick rebuilds.
+/// The cargo profile for a build with one bug. It is optimized for fast rebuilds.
 const SINGLE_PROFILE: &str = "mutants";
 /// The cargo profile for a build with many bugs, whose searches take longer than the build.
 const SHARED_PROFILE: &str = "release";
@@ -32,8 +32,8 @@ impl<'a> Bench<'a> {
     }
 
     /// Calls `search` for each spec, with a simulator in which only that bug is active, and passes the result to
-    /// `record`. Searches that share a build run in parallel. Only a failure of the shared build stops all
-    /// bugs. Other errors are returned at the end.
+    /// `record`. Searches that share a build run in parallel. If the shared build fails, this returns at once. After
+    /// any other error, the remaining mutants still run, and all errors are returned at the end.
     pub fn for_each<T: Send>(
         &self,
         specs: &[Spec],
@@ -54,15 +54,15 @@ impl<'a> Bench<'a> {
             }
         };
         if shared.len() > 1 {
-            let program = self.build(&switches::combine(self.root, &shared)?, SHARED_PROFILE)?;
-            let search = |switch: usize| search(&self.simulator(shared[switch], &program));
+            let binary = self.build(&switches::combine(self.root, &shared)?, SHARED_PROFILE)?;
+            let search = |switch: usize| search(&self.simulator(shared[switch], &binary));
             in_parallel(shared.len(), search, |switch, result| finish(shared[switch], result));
         } else {
             single.append(&mut shared);
         }
         for spec in single {
-            let program = spec.apply(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
-            finish(spec, program.and_then(|program| search(&self.simulator(spec, &program))));
+            let binary = spec.apply(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
+            finish(spec, binary.and_then(|binary| search(&self.simulator(spec, &binary))));
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("\n     ")) }
     }
@@ -72,11 +72,11 @@ impl<'a> Bench<'a> {
         self.tree.update(&BTreeMap::new())
     }
 
-    fn simulator<'s>(&self, spec: &'s Spec, program: &'s Path) -> Simulator<'s> {
-        Simulator { spec, program, out_dir: self.tree.scratch().join("found").join(&spec.name) }
+    fn simulator<'s>(&self, spec: &'s Spec, binary: &'s Path) -> Simulator<'s> {
+        Simulator { spec, binary, out_dir: self.tree.scratch().join("found").join(&spec.name) }
     }
 
-    /// Builds the simulator from the workspace with these edited files, and returns the path of the program.
+    /// Builds the simulator from the workspace with these edited files, and returns the path of the binary.
     fn build(&self, edited: &BTreeMap<String, String>, profile: &str) -> Result<PathBuf, String> {
         self.tree.update(edited)?;
         let target = self.tree.scratch().join("target");
@@ -96,11 +96,11 @@ impl<'a> Bench<'a> {
 fn in_parallel<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync, mut finish: impl FnMut(usize, T)) {
     let next = &AtomicUsize::new(0);
     let work = &work;
-    let take = move || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count);
+    let take_next = move || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < count);
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
         for sender in iter::repeat_n(sender, thread::available_parallelism().map_or(1, NonZero::get)) {
-            scope.spawn(move || iter::from_fn(take).try_for_each(|number| sender.send((number, work(number)))));
+            scope.spawn(move || iter::from_fn(take_next).try_for_each(|number| sender.send((number, work(number)))));
         }
         results.into_iter().for_each(|(number, result)| finish(number, result));
     });

@@ -1,17 +1,18 @@
 //! Mutants (mutation testing): proves that the simulator finds known bugs.
 //!
-//! Each bug is a file `sim/mutants/NAME.toml` ([`Spec`]): a description, the bug's history in real systems, the source
-//! text to replace, and the oracles that must find the bug. `core/` therefore needs no hooks for planting bugs. If the
-//! text to replace no longer exists, the spec fails with an error; it cannot silently pass. Some specs are *harmless*:
-//! they change the code without breaking any property. No oracle may fire for them: an oracle that fires for every
-//! change would prove nothing.
+//! Each mutant is a file `sim/mutants/NAME.toml` ([`Spec`]): a description, the bug's history in real systems, the
+//! source text to replace, and the oracles that must find the bug. `core/` therefore needs no hooks for injecting bugs.
+//! If the text to replace no longer exists, the spec fails with an error; it cannot silently pass. Some specs are
+//! *harmless*: they change the code without breaking any property. No oracle may fire for them, because an oracle that
+//! fires for every change would prove nothing.
 //!
-//! The specs are applied to a copy of the source tree ([`Tree`]), and [`Bench`] builds the simulator there. Most bugs
-//! share one build ([`switches`]). Then each bug gets three campaigns on one processor core. Each campaign starts at a
-//! different seed, and tries one seed after another until it finds the bug. A bug may also have a [`regression`].
+//! The specs are applied to a copy of the source tree ([`Tree`]), and [`Bench`] builds the simulator there. Most
+//! mutants share one build ([`switches`]). Then each mutant gets three campaigns on one processor core. Each campaign
+//! starts at a different seed, and tries one seed after another until it finds the bug. A mutant may also have a
+//! [`regression`] scenario.
 //!
-//! No bugs are planted in the simulator itself, because each oracle already has a test that makes it fire. This module
-//! does not judge runs: the simulator is built with the bug, and reports the failing runs itself.
+//! There are no mutants of the simulator itself, because each oracle already has a test that makes it fire. This module
+//! does not check runs: the simulator is built with the bug, and reports the failing runs itself.
 
 mod bench;
 mod search;

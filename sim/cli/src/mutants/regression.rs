@@ -1,5 +1,8 @@
-//! A regression scenario is a regression file with the name of a mutant. It has a violation with that bug, and passes
-//! without it. A regression scenario is *blind* once it passes with the bug, usually because the timing of the code has changed.
+//! Checks and renews regression scenarios.
+//!
+//! A mutant's regression scenario is a file in `scenarios/` that has the name of the mutant. It must cause a violation
+//! with the bug, and pass without it. A scenario becomes outdated when it passes even with the bug, usually because the
+//! timing of the code has changed.
 
 use super::{Simulator, read};
 use crate::{failing::write, workloads};
@@ -14,9 +17,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How many other seeds of a blind witness are tried, before the seeds of the generator.
+/// The number of other seeds with which an outdated regression scenario is tried, before generated scenarios are tried.
 const FILE_SEEDS: u64 = 200;
-/// How many seeds of the generator are tried for a bug whose file gives no number.
+/// The number of generated scenarios that are tried for a mutant whose spec has no `seeds`.
 const GENERATED_SEEDS: u64 = 10_000;
 
 /// The committed scenario files below `root`, by name.
@@ -35,14 +38,15 @@ pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> 
     Ok(files)
 }
 
-/// Why the scenario does not pass in this process, which has no mutant.
+/// The reason why the scenario does not pass in this process, which has no mutant. `None` if it passes.
 fn problem_without_bug(scenario: &Scenario) -> Option<String> {
     let outcome = run_catching_panics(&mut workloads::run, scenario);
     expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
 }
 
 impl Simulator<'_> {
-    /// Returns the oracle that fires with the bug, or why the file is no regression scenario.
+    /// Checks that `file` fails with the bug and passes without it. The inner result is the oracle that fires with the
+    /// bug, or the reason why the check fails. The outer error means that the check could not be run.
     pub fn check_regression(&self, file: &Path) -> Result<Result<String, String>, String> {
         let scenario = crate::read(file)?;
         if let Some(problem) = problem_without_bug(&scenario) {
@@ -50,10 +54,16 @@ impl Simulator<'_> {
         }
         let source = ["--scenario", &file.to_string_lossy()];
         let (summary, _) = self.sweep(&source, scenario.seed..scenario.seed + 1)?;
-        Ok(summary.violations.into_iter().next().map(|it| it.oracle).ok_or("it passes with its bug".into()))
+        Ok(summary
+            .violations
+            .into_iter()
+            .next()
+            .map(|violation| violation.oracle)
+            .ok_or("it passes with its bug".into()))
     }
 
-    /// Replaces `file` by a new regression scenario, and keeps its comment. Returns the oracle that fires, if a regression scenario is found.
+    /// Replaces `file` with a new regression scenario, and keeps its comment. Returns the oracle that fires, or `None`
+    /// if no new scenario was found.
     pub fn renew_regression(&self, file: &Path) -> Result<Option<String>, String> {
         let path = file.to_string_lossy();
         let old_text = read(file)?;
@@ -62,7 +72,8 @@ impl Simulator<'_> {
         for (source, seed_count) in [(["--scenario", &path], FILE_SEEDS), generated] {
             let mut seeds = 0..seed_count;
             while let Some(failure) = self.next_failure(&source, &mut seeds)? {
-                // A shrunk line may wait for an event that only the bug causes. Then the next failure is tried.
+                // A line of the shrunk scenario may wait for an event that only the bug causes. Such a scenario does
+                // not pass without the bug, so the next failure is tried.
                 let shrunk = crate::read(&self.shrink_and_replay(&failure)?.file)?;
                 let text = Scenario { expect: Expect::Ok, is_generated: false, ..shrunk }.to_string();
                 let text = text.replacen('\n', &format!("\n{comment}"), 1);
@@ -82,8 +93,8 @@ impl Simulator<'_> {
             return Ok(None);
         }
         let violation = self.sweep(source, seeds.clone())?.0.violations.into_iter().next();
-        seeds.start = violation.as_ref().map_or(seeds.end, |it| it.seed + 1);
-        Ok(violation.map(|it| it.scenario.into()))
+        seeds.start = violation.as_ref().map_or(seeds.end, |violation| violation.seed + 1);
+        Ok(violation.map(|violation| violation.scenario.into()))
     }
 }
 
@@ -120,9 +131,9 @@ mod tests {
                 problems.push(format!("{} needs a mutant of its name, or an assertion", file.display()));
             }
         }
-        let unsought = specs.iter().filter(|spec| spec.seeds.is_none() && !files.contains_key(&spec.name));
+        let unchecked_specs = specs.iter().filter(|spec| spec.seeds.is_none() && !files.contains_key(&spec.name));
         problems.extend(
-            unsought.map(|spec| format!("the bug {} has neither `seeds` nor a regression scenario", spec.name)),
+            unchecked_specs.map(|spec| format!("the bug {} has neither `seeds` nor a regression scenario", spec.name)),
         );
         assert!(problems.is_empty(), "{}\nSee CONTRIBUTING.md.", problems.join("\n"));
     }

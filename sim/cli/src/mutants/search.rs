@@ -25,8 +25,8 @@ use std::{
 /// not dominate.
 pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
-/// A bug can cause an endless loop that no oracle detects. So each run of the simulator has a limit on its processor
-/// time: this many seconds, and one more for every [`SEEDS_PER_SECOND_MIN`] seeds of a campaign.
+/// A bug can cause an endless loop that no oracle detects. So each run of the simulator has a limit on its CPU time:
+/// this many seconds, and one more for every [`SEEDS_PER_SECOND_MIN`] seeds of a campaign.
 const TIMEOUT_SECONDS: u64 = 600;
 const SEEDS_PER_SECOND_MIN: u64 = 10;
 /// The exit code of a shell whose command has exceeded its CPU time: 128 plus `SIGXCPU`.
@@ -35,7 +35,7 @@ const EXIT_TIMEOUT: i32 = 152;
 /// A simulator that contains one active bug.
 pub struct Simulator<'a> {
     pub spec: &'a Spec,
-    pub(super) program: &'a Path,
+    pub(super) binary: &'a Path,
     /// The directory for the failing scenarios of this bug.
     pub(super) out_dir: PathBuf,
 }
@@ -155,14 +155,14 @@ impl Simulator<'_> {
         Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
     }
 
-    /// Runs the simulator, and returns its output and the seconds of CPU time that it took. Unlike wall time,
-    /// they do not depend on other work on the machine.
+    /// Runs the simulator, and returns its output and the seconds of CPU time that it took. Unlike wall time, CPU time
+    /// does not depend on other work on the machine.
     fn run(&self, arguments: &[&OsStr]) -> Result<(Output, f64), String> {
         let limit = TIMEOUT_SECONDS + self.spec.campaign(0).end / SEEDS_PER_SECOND_MIN;
         let script = format!(r#"ulimit -c 0; ulimit -S -t {limit}; "$0" "$@"; code=$?; times >&2; exit $code"#);
         let mut command = Command::new("sh");
-        command.args(["-c", &script]).arg(self.program).args(arguments).env("IOS_MUTANT", &self.spec.name);
-        let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
+        command.args(["-c", &script]).arg(self.binary).args(arguments).env("IOS_MUTANT", &self.spec.name);
+        let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.binary.display()))?;
         if output.status.code() == Some(EXIT_TIMEOUT) {
             return Err(format!("{arguments:?} timed out after {limit} s of CPU time"));
         }
@@ -260,7 +260,7 @@ pub(super) mod tests {
     #[test]
     fn run_reports_exit_code_switch_and_cpu_time() {
         let spec = trial("bug", &[], &[]).spec;
-        let shell = Simulator { spec: &spec, program: Path::new("sh"), out_dir: PathBuf::new() };
+        let shell = Simulator { spec: &spec, binary: Path::new("sh"), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
         let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"bug\n610\n"[..]));

@@ -45,7 +45,8 @@ pub struct Spec {
     /// The profile whose seeds find the bug.
     #[serde(default)]
     pub profile: Profile,
-    /// A campaign must find the bug within this many seeds. Without a number, only the bug's witness finds it.
+    /// A campaign must find the bug within this many seeds. If this is not set, no campaigns are run, and only the
+    /// mutant's regression scenario detects the bug.
     pub seeds: Option<u64>,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
@@ -143,7 +144,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
-        let with_path = |why: String| format!("{}: {}", path.display(), why.trim_end());
+        let with_path = |error: String| format!("{}: {}", path.display(), error.trim_end());
         let text = fs::read_to_string(&path).map_err(|error| with_path(error.to_string()))?;
         let spec = Spec::parse(&name, &text).map_err(with_path)?;
         spec.apply(root).map_err(with_path)?;
@@ -159,7 +160,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
 pub fn sample(mut specs: Vec<Spec>, count: usize, key: u64) -> Vec<Spec> {
     specs.sort_by_key(|spec| mix(key ^ xxh3_64(spec.name.as_bytes())));
     specs.truncate(count);
-    specs.sort_by(|one, other| one.name.cmp(&other.name));
+    specs.sort_by(|left, right| left.name.cmp(&right.name));
     specs
 }
 

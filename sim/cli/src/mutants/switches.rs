@@ -1,4 +1,5 @@
-//! Puts many bugs into one build, each behind a run-time switch. A build takes minutes, and a search often seconds.
+//! Puts many mutants into one build, each behind a run-time switch, because a build takes minutes while a search often
+//! takes only seconds.
 //!
 //! A function that a bug changes gets a second body, which runs while the switch of that bug is on. A bug that changes
 //! anything else, such as a type or a signature, needs a build of its own.
@@ -6,8 +7,8 @@
 use super::{Spec, read};
 use std::{collections::BTreeMap, path::Path};
 
-/// A file, and the text to append to it, so that the copy has the switches. `IOS_MUTANT` holds the name of the
-/// active bug.
+/// The path of a source file, and the module that is appended to its copy to provide the switches. The environment
+/// variable `IOS_MUTANT` holds the name of the active mutant.
 const SWITCH_MODULE: (&str, &str) = (
     "core/node/src/lib.rs",
     r#"
@@ -32,7 +33,8 @@ pub fn is_switchable(root: &Path, spec: &Spec) -> Result<bool, String> {
     Ok(true)
 }
 
-/// The contents of the changed files. Each spec must be [switchable](is_switchable); its position numbers its switch.
+/// Returns the contents of the changed files for a build with all `specs`. Each spec must be
+/// [switchable](is_switchable). Its position in `specs` is the number of its switch.
 pub fn combine(root: &Path, specs: &[&Spec]) -> Result<BTreeMap<String, String>, String> {
     let mut versions: BTreeMap<String, Vec<(usize, String)>> = BTreeMap::new();
     for (switch, spec) in specs.iter().enumerate() {
@@ -51,7 +53,8 @@ pub fn combine(root: &Path, specs: &[&Spec]) -> Result<BTreeMap<String, String>,
     Ok(files)
 }
 
-/// The `original` source, in which each function chooses between its own body and the bodies that `versions` give it.
+/// Rewrites the `original` source so that each function chooses at run time between its own body and its bodies in
+/// `versions`. Each version is the number of a switch and the edited source.
 fn merge(original: &str, versions: &[(usize, String)]) -> String {
     let versions: Vec<(usize, Vec<&str>)> = versions.iter().map(|(switch, text)| (*switch, split(text))).collect();
     let mut merged = String::new();
@@ -91,8 +94,8 @@ fn split(source: &str) -> Vec<&str> {
 
 /// If `text` begins with a function, returns the lines up to its opening brace, and the lines between its braces.
 fn head_and_body(text: &str) -> Option<(&str, &str)> {
-    let mut words = text.lines().next()?.split_whitespace();
-    words.find(|word| !word.starts_with("pub") && *word != "async").filter(|word| *word == "fn")?;
+    let mut tokens = text.lines().next()?.split_whitespace();
+    tokens.find(|token| !token.starts_with("pub") && *token != "async").filter(|token| *token == "fn")?;
     let head_end = ["{\n", "}\n", ";\n"].iter().filter_map(|end| text.find(end)).min()? + 2;
     let head = Some(&text[..head_end]).filter(|head| head.ends_with("{\n"))?;
     let indentation = &text[..text.len() - text.trim_start().len()];

@@ -1,4 +1,4 @@
-//! The results of mutants as a table.
+//! Formats the results of mutation testing as a Markdown table.
 
 use super::Trial;
 
@@ -34,7 +34,7 @@ impl Row {
     fn of(trial: &Trial) -> Self {
         let name = trial.spec.name.clone();
         let shrunk = trial.shrunk.as_ref().map(|shrunk| (shrunk.lines, shrunk.seconds));
-        Self { name, caught: caught(trial), seeds: trial.median_seeds(), seconds: trial.median_seconds(), shrunk }
+        Self { name, caught: caught_by(trial), seeds: trial.median_seeds(), seconds: trial.median_seconds(), shrunk }
     }
 
     fn line(&self) -> String {
@@ -50,13 +50,13 @@ pub fn verdict(trial: &Trial) -> String {
     let seconds = trial.median_seconds();
     let shrunk = trial.shrunk.as_ref().map(|shrunk| format!("; {} lines in {:.2} s", shrunk.lines, shrunk.seconds));
     let shrunk = shrunk.unwrap_or_default();
-    format!("{}: {} ({seeds} seeds, {seconds:.2} s{shrunk})", trial.spec.name, caught(trial))
+    format!("{}: {} ({seeds} seeds, {seconds:.2} s{shrunk})", trial.spec.name, caught_by(trial))
 }
 
 /// A summary, and a row for each trial.
 pub fn table(trials: &[Trial]) -> String {
     let mut rows: Vec<Row> = trials.iter().map(Row::of).collect();
-    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    rows.sort_by(|left, right| left.name.cmp(&right.name));
     let (harmless, bugs): (Vec<&Row>, Vec<&Row>) = rows.iter().partition(|row| row.name.starts_with("harmless-"));
     let lines = |rows: &[&Row]| rows.iter().map(|row| row.line()).collect::<String>();
     let is_found = |row: &Row| !row.caught.starts_with(ERROR_PREFIX);
@@ -77,7 +77,7 @@ pub fn table(trials: &[Trial]) -> String {
 
 /// The oracles that fired, without duplicates, in the order of the campaigns. If the trial has an error, such as a
 /// missed bug, returns the error message instead.
-fn caught(trial: &Trial) -> String {
+fn caught_by(trial: &Trial) -> String {
     if let Some(error) = trial.error() {
         return format!("{ERROR_PREFIX}{error}");
     }

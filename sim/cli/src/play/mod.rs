@@ -1,8 +1,8 @@
-//! `sim play`: serves the page of `sim diagram`, on which a person changes the scenario by clicks or as text.
+//! `sim play`: serves the page of `sim diagram`, on which the user edits the scenario with the mouse or as text.
 //!
-//! A run is a function of its text, so the server keeps no run. The page posts the whole text to `run`, `shrink` or
-//! `save`, and gets JSON: the result, or an `error` with the `line` at which it is. `run/TIME` gives the events
-//! from that time on, in nanoseconds.
+//! A run depends only on the text of its scenario, so the server keeps no state about runs. The page posts the whole
+//! text to `run`, `shrink` or `save`. The response is JSON: either the result, or an `error` with the `line` that
+//! caused it. `run/TIME` returns the events from that time on, in nanoseconds.
 
 mod server;
 mod worker;
@@ -19,18 +19,18 @@ use std::{
 };
 use worker::{Job, Limits, Workers};
 
-const FIRST_SCENARIO: &str = "cluster members=3 clients=1
+const DEFAULT_SCENARIO: &str = "cluster members=3 clients=1
 seed 1
 at 1s c0 put k a
 at 3s c0 get k
 ";
 
-/// How many files with one stem can be saved in a directory.
-const SAVED_MAX: u32 = 1000;
+/// The maximum number of saved files in one directory that share a file name stem.
+const SAVED_FILES_MAX: u32 = 1000;
 
 #[derive(Args)]
 pub struct PlayArgs {
-    /// The scenario to begin with; the file is never changed [default: three members, a write and a read]
+    /// The initial scenario; the file is never changed [default: three members, a write and a read]
     file: Option<PathBuf>,
     #[command(flatten)]
     seed: SeedArgs,
@@ -45,16 +45,16 @@ pub struct PlayArgs {
     worker_from: u64,
 }
 
-/// Serves the page until the process is ended.
+/// Serves the page until the process is killed. With the hidden option `--worker`, runs one job instead.
 pub fn run(args: &PlayArgs) -> Result<(), String> {
     if let Some(job) = args.worker {
-        return worker::work(job, args.worker_from, args.limits)
-            .map(|answer| print(&answer))
+        return worker::run_worker(job, args.worker_from, args.limits)
+            .map(|response| print(&response))
             .map_err(|error| error.to_string());
     }
     let (name, text) = match (&args.file, args.seed.seed) {
-        (None, None) => ("scenario".to_string(), FIRST_SCENARIO.to_string()),
-        // The text is not parsed here, because the page shows an error at its line.
+        (None, None) => ("scenario".to_string(), DEFAULT_SCENARIO.to_string()),
+        // The text is not parsed here, so that the page can show a syntax error at its line.
         (Some(file), None) => {
             let name = file.display().to_string();
             (name.clone(), fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?)
@@ -63,19 +63,19 @@ pub fn run(args: &PlayArgs) -> Result<(), String> {
     };
     let stem = args.file.as_ref().and_then(|file| file.file_stem());
     let stem = stem.map_or_else(|| name.clone(), |stem| stem.to_string_lossy().into_owned());
-    // The page shows the name in a command, which people paste into a shell.
-    let stem = stem.replace(|it: char| !it.is_alphanumeric() && !"._".contains(it), "-");
+    // The page shows the name in a command that users paste into a shell, so special characters are replaced.
+    let stem = stem.replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "-");
     let stem = if stem.starts_with('-') { format!("scenario{stem}") } else { stem };
     let workers = Workers::new(args.limits).map_err(|error| format!("cannot find this program: {error}"))?;
     let post = |action: &str, text: &str| {
-        let answer = match action {
+        let response = match action {
             "run" => workers.run(Job::Run, 0, text),
             "shrink" => workers.run(Job::Shrink, 0, text),
             "save" => save(&stem, text),
             _ => workers.run(Job::Run, action.strip_prefix("run/")?.parse().ok()?, text),
         };
         let action = action.split('/').next()?;
-        Some(answer.unwrap_or_else(|error| json!({"error": format!("Cannot {action}: {error}")}).to_string()))
+        Some(response.unwrap_or_else(|error| json!({"error": format!("Cannot {action}: {error}")}).to_string()))
     };
     let port = args.port.unwrap_or(0);
     let server = Server::bind(port, html(&json!({"name": name, "scenario": text})), &post)
@@ -85,10 +85,11 @@ pub fn run(args: &PlayArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes a new file in the current directory. The page has no say in its name, and no file or link is written over.
+/// Saves the scenario as a new file in the current directory. For security, the page cannot choose the name, and no
+/// existing file or symbolic link is overwritten.
 fn save(stem: &str, text: &str) -> io::Result<String> {
     text.parse::<Scenario>().map_err(io::Error::other)?;
-    for number in 1..=SAVED_MAX {
+    for number in 1..=SAVED_FILES_MAX {
         let name = format!("{stem}-{number}.ios");
         match File::create_new(&name) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
@@ -97,5 +98,5 @@ fn save(stem: &str, text: &str) -> io::Result<String> {
         print(&format!("saved as {name}\n"));
         return Ok(json!({"file": name}).to_string());
     }
-    Err(io::Error::other(format!("all names up to {stem}-{SAVED_MAX}.ios are taken")))
+    Err(io::Error::other(format!("all names up to {stem}-{SAVED_FILES_MAX}.ios are taken")))
 }

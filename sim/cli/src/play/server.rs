@@ -1,7 +1,7 @@
-//! The HTTP server of `sim play`: one page, and the posts of that page.
+//! The HTTP server of `sim play`. It serves one page, and handles that page's POST requests.
 //!
 //! Every web page and every user of the machine can reach a port on loopback. So each path begins with a secret. Even
-//! with the secret, a request is refused if it names another host (DNS rebinding) or comes from another origin, and no
+//! with the secret, a request is rejected if it names another host (DNS rebinding) or comes from another origin, and no
 //! page may show this one in a frame.
 
 use hyper::{
@@ -23,12 +23,12 @@ use std::{
 };
 use subtle::ConstantTimeEq;
 
-/// More connections wait. A browser opens up to six.
+/// The number of connections that are served at once. Further connections wait. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 16;
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Gets the last part of a path and a body. Returns JSON, or `None` for an unknown path.
-type Post<'p> = &'p (dyn Fn(&str, &str) -> Option<String> + Sync);
+/// Handles a POST request, given its path after the secret and its body. Returns JSON, or `None` for an unknown path.
+type PostHandler<'p> = &'p (dyn Fn(&str, &str) -> Option<String> + Sync);
 
 pub struct Server<'p> {
     pub url: String,
@@ -36,11 +36,11 @@ pub struct Server<'p> {
     /// The secret, between slashes.
     root: String,
     page: String,
-    post: Post<'p>,
+    post: PostHandler<'p>,
 }
 
 impl<'p> Server<'p> {
-    pub fn bind(port: u16, page: String, post: Post<'p>) -> io::Result<Self> {
+    pub fn bind(port: u16, page: String, post: PostHandler<'p>) -> io::Result<Self> {
         let mut secret = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut secret)?;
         let root = format!("/{:032x}/", u128::from_le_bytes(secret));
@@ -51,20 +51,22 @@ impl<'p> Server<'p> {
     pub fn serve(&self) {
         std::thread::scope(|scope| {
             for _ in 0..CONNECTIONS_MAX {
-                // A broken connection concerns only its client.
-                scope.spawn(|| self.listener.incoming().for_each(|stream| drop(stream.map(|it| self.converse(it)))));
+                // Errors are ignored, because a broken connection affects only its own client.
+                scope.spawn(|| {
+                    self.listener.incoming().for_each(|stream| drop(stream.map(|stream| self.serve_stream(stream))))
+                });
             }
         });
     }
 
-    /// Answers one request.
-    fn converse(&self, stream: TcpStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+    /// Serves a connection, which carries one request.
+    fn serve_stream(&self, stream: TcpStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let service = service_fn(|request| async {
             let (status, content_type, body) = match self.respond(request).await {
                 Ok((content_type, body)) => (StatusCode::OK, content_type, body),
-                Err((status, why)) => (status, "text/plain", why.to_string()),
+                Err((status, message)) => (status, "text/plain", message.to_string()),
             };
             Response::builder()
                 .status(status)
@@ -76,21 +78,22 @@ impl<'p> Server<'p> {
                 .header("cache-control", "no-store")
                 .body(body)
         });
-        // With these options, `hyper` reads only while a request is incomplete. So reads may block.
-        let mut connection =
-            pin!(http1::Builder::new().half_close(true).keep_alive(false).serve_connection(Blocking(stream), service));
+        // With these options, `hyper` reads only while a request is incomplete, so it is safe for reads to block.
+        let mut connection = pin!(
+            http1::Builder::new().half_close(true).keep_alive(false).serve_connection(BlockingStream(stream), service)
+        );
         while connection.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {}
         Ok(())
     }
 
-    /// The type and the body of the response.
+    /// Returns the content type and the body of the response, or the status and the message of an error.
     async fn respond(&self, request: Request<Incoming>) -> Result<(&'static str, String), (StatusCode, &'static str)> {
         const FORBIDDEN: (StatusCode, &str) = (StatusCode::FORBIDDEN, "Open the address that `sim play` has printed.");
         const NOT_FOUND: (StatusCode, &str) = (StatusCode::NOT_FOUND, "There is no such page.");
         let (head, mut body) = request.into_parts();
         let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let (root, action) = head.uri.path().split_at_checked(self.root.len()).ok_or(FORBIDDEN)?;
-        // The port may differ, as behind `ssh -L`.
+        // The port is not checked, because it may differ, for example behind `ssh -L`.
         let is_local = matches!(header("host").split(':').next(), Some("127.0.0.1" | "localhost"));
         if !is_local || !bool::from(root.as_bytes().ct_eq(self.root.as_bytes())) {
             return Err(FORBIDDEN);
@@ -114,17 +117,17 @@ impl<'p> Server<'p> {
     }
 }
 
-/// A socket that waits instead of returning `Pending`, so that `hyper` needs no runtime.
-struct Blocking(TcpStream);
+/// A socket that blocks instead of returning `Pending`, so that `hyper` needs no async runtime.
+struct BlockingStream(TcpStream);
 
-impl rt::Read for Blocking {
-    fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, mut into: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        let mut bytes = vec![0; into.remaining()];
-        Poll::Ready(self.0.read(&mut bytes).map(|length| into.put_slice(&bytes[..length])))
+impl rt::Read for BlockingStream {
+    fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, mut buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+        let mut bytes = vec![0; buffer.remaining()];
+        Poll::Ready(self.0.read(&mut bytes).map(|length| buffer.put_slice(&bytes[..length])))
     }
 }
 
-impl rt::Write for Blocking {
+impl rt::Write for BlockingStream {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Poll::Ready(self.0.write(bytes))
     }

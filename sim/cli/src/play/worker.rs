@@ -1,4 +1,4 @@
-//! Runs each scenario in a process of its own, so that the kernel stops one that takes too much time or memory.
+//! Runs each scenario in a process of its own, so that the kernel stops a run that takes too much time or memory.
 
 use crate::workloads;
 use clap::{Args, ValueEnum, value_parser};
@@ -22,7 +22,7 @@ use std::{
 
 /// Shrinking may take this many times as long as a run.
 const SHRINK_TIME_FACTOR: u64 = 10;
-/// A person waits for the result, so an unoptimised program does less at a time.
+/// The budget for shrinking. It is smaller in an unoptimized build, because the user is waiting for the result.
 const SHRINK_EVENTS: u64 = SHRINK_BUDGET_EVENTS / if cfg!(debug_assertions) { 20 } else { 1 };
 
 #[derive(Args, Clone, Copy)]
@@ -42,28 +42,29 @@ pub enum Job {
 }
 
 pub struct Workers {
-    program: PathBuf,
+    binary: PathBuf,
     limits: Limits,
-    /// Only this process runs: a new job ends the one before it.
+    /// The most recent worker process. Only one worker runs at a time: a new job kills the previous one.
     latest: Mutex<Option<Arc<Mutex<Child>>>>,
 }
 
 impl Workers {
     pub fn new(limits: Limits) -> io::Result<Self> {
-        Ok(Self { program: std::env::current_exe()?, limits, latest: Mutex::default() })
+        Ok(Self { binary: std::env::current_exe()?, limits, latest: Mutex::default() })
     }
 
-    /// Returns the answer for the page. The worker's limit on memory also bounds its length.
+    /// Runs a job in a new worker process, and returns the JSON response for the page. The worker's memory limit also
+    /// bounds the length of the response.
     pub fn run(&self, job: Job, from: u64, text: &str) -> io::Result<String> {
         const UNPOISONED: &str = "nothing panics with the lock";
         let Limits { seconds, megabytes } = self.limits;
         let name = if job == Job::Run { "run" } else { "shrink" };
-        let mut child = Command::new(&self.program)
+        let mut child = Command::new(&self.binary)
             .args(format!("play --worker {name} --seconds {seconds} --megabytes {megabytes}").split(' '))
             .arg(format!("--worker-from={from}"))
-            // Otherwise the allocator takes a gigabyte before the limit is set.
+            // Otherwise the allocator reserves a gigabyte before the memory limit is set.
             .env("MIMALLOC_ARENA_RESERVE", "32MiB")
-            // A backtrace needs memory, of which there may be none.
+            // Printing a backtrace needs memory, and the worker may have run out of it.
             .env_remove("RUST_BACKTRACE")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -75,10 +76,10 @@ impl Workers {
         }
         let written = input.write_all(text.as_bytes());
         drop(input);
-        let answer = written.and_then(|()| io::read_to_string(output));
+        let response = written.and_then(|()| io::read_to_string(output));
         let status = child.lock().expect(UNPOISONED).wait()?;
         Err(io::Error::other(match status.signal().and_then(Signal::from_named_raw) {
-            _ if status.success() => return answer,
+            _ if status.success() => return response,
             Some(Signal::XCPU) => format!(
                 "stopped after {} s of CPU time. Shorten the scenario, raise --seconds, or build with --release.",
                 self.limits.seconds_for(job)
@@ -98,8 +99,9 @@ impl Limits {
     }
 }
 
-/// The work of one process. The scenario is on standard input.
-pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
+/// The entry point of a worker process. Applies the resource limits, reads the scenario from standard input, and
+/// returns the JSON response.
+pub fn run_worker(job: Job, from: u64, limits: Limits) -> io::Result<String> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let bytes = limits.megabytes * 1_000_000;
@@ -117,7 +119,7 @@ pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
         let window = Window { from, ..Window::default() };
         return Ok(serde_json::to_string(&diagram(world, "", &text, &scenario, window).0)?);
     }
-    let answer = match shrink(&scenario, SHRINK_EVENTS, world) {
+    let response = match shrink(&scenario, SHRINK_EVENTS, world) {
         Some(shrunk) => json!({
             "scenario": shrunk.scenario.with_explanation(&shrunk.violation.to_string()),
             "lines": [shrunk.sizes.0.lines, shrunk.sizes.1.lines],
@@ -125,5 +127,5 @@ pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
         }),
         None => json!({"error": "This run violates nothing, so there is nothing to shrink."}),
     };
-    Ok(answer.to_string())
+    Ok(response.to_string())
 }

@@ -9,12 +9,12 @@ use iosdb_sim::Random;
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
 impl Driver<'_> {
-    pub(super) fn use_alarms(&mut self, client: u8, random: &mut Random) {
+    pub(super) fn use_alarms(&mut self, client: u8, rng: &mut Random) {
         match self.world.oracles.model.model.state().alarms.first().copied() {
-            Some(_) if random.one_in(3) => self.list_alarms(client),
+            Some(_) if rng.one_in(3) => self.list_alarms(client),
             Some(alarm) => self.change_alarm(client, alarm, AlarmAction::Deactivate),
             None => {
-                let kind = *random.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
+                let kind = *rng.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
                 let member = self.etcd_client(client).unique_number(client);
                 self.change_alarm(client, Alarm { member, kind }, AlarmAction::Activate);
             }

@@ -1,4 +1,5 @@
-//! Calls of etcd's service `Auth` by the administrator, and the calls of a user who has limits.
+//! Calls of etcd's `Auth` service by the administrator, and calls by a user who has limits on requests, watches and
+//! leases.
 
 use super::{
     Driver,
@@ -7,7 +8,7 @@ use super::{
 };
 use crate::oracles::{
     Query,
-    auth::{ALLOWS, request_of},
+    auth::{PERMISSION_TYPES, request_of},
 };
 use bytes::Bytes;
 use iosdb_core::Nanos;
@@ -18,14 +19,15 @@ use iosdb_gateway::messages::{
 use iosdb_sim::{Oracle, Random, internals::workloads::users};
 use iosdb_store::auth::AuthRequest;
 
-/// `eve:first` and `eve:wrong`, for [`users::LIMITED_USER`].
+/// The base64 encodings of `eve:first` and `eve:wrong`, as credentials of [`users::LIMITED_USER`].
 const RIGHT_PASSWORD: &str = "Basic ZXZlOmZpcnN0";
 const WRONG_PASSWORD: &str = "Basic ZXZlOndyb25n";
 
 impl Driver<'_> {
-    /// Sends one of the administrator's requests, if etcd has a method for it.
-    pub(super) fn manage_users(&mut self, random: &mut Random) {
-        let encoded = users::any_request(&self.world.oracles.model.model.state().users, random);
+    /// Sends a random request that manages users or roles, as the administrator. Does nothing if etcd has no method for
+    /// the request.
+    pub(super) fn manage_users(&mut self, rng: &mut Random) {
+        let encoded = users::any_request(&self.world.oracles.model.model.state().users, rng);
         macro_rules! call {
             ($name:literal $request:ident($($field:ident)*)) => {{
                 #[allow(clippy::needless_update)]
@@ -49,7 +51,8 @@ impl Driver<'_> {
             AddRole { name } => call!("RoleAdd" AuthRoleAddRequest(name)),
             DeleteRole { name: role } => call!("RoleDelete" AuthRoleDeleteRequest(role)),
             GrantPermission { role: name, key, end, allow } => {
-                let perm_type = ALLOWS.iter().position(|it| *it == allow).expect("all are listed") as i32;
+                let perm_type =
+                    PERMISSION_TYPES.iter().position(|listed| *listed == allow).expect("all are listed") as i32;
                 let perm = authpb::Permission { perm_type, key: key.to_vec().into(), range_end: end.to_vec().into() };
                 call!("RoleGrantPermission" AuthRoleGrantPermissionRequest(name perm));
             }
@@ -66,11 +69,12 @@ impl Driver<'_> {
         }
     }
 
-    /// Sends a burst of calls with the password of the user who has limits. They share the gateway's sessions with the
-    /// calls of all others. The oracles `permissions` and `model` check the refusals at the member.
-    pub(super) fn call_as_limited_user(&mut self, client: u8, random: &mut Random) {
-        let is_wrong = random.one_in(8);
-        let kind = random.below(3);
+    /// Sends a burst of calls as [`users::LIMITED_USER`], sometimes with a wrong password. These calls share the
+    /// gateway's sessions with the calls of all other users. The oracles `permissions` and `model` check which of them
+    /// the member rejects.
+    pub(super) fn call_as_limited_user(&mut self, client: u8, rng: &mut Random) {
+        let is_wrong = rng.one_in(8);
+        let kind = rng.below(3);
         let key = Bytes::from("k0");
         let headers: &[_] =
             if is_wrong { &[("authorization", WRONG_PASSWORD)] } else { &[("authorization", RIGHT_PASSWORD)] };

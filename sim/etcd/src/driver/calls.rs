@@ -29,23 +29,24 @@ const WINDOW_BYTES: u32 = 1 << 20;
 pub(super) struct Method {
     pub path: &'static str,
     pub oracle: Oracle,
-    /// Whether the call has several replies. If so, the end of the stream is reported as a `Failure`.
+    /// Whether the call has several replies. If so, even the normal end of the stream is reported as a `Failure`.
     pub is_stream: bool,
     pub timeout: Timeout,
     /// If the call is a workload operation, its position in the run's history of operations.
     pub position: Option<usize>,
-    /// Headers in place of the client's token.
+    /// Headers to send. Unless this list is empty, the client's authentication token is not sent.
     pub headers: json::Headers,
-    /// Whether the call must be JSON.
+    /// Whether the call must be sent as JSON instead of gRPC.
     pub is_json: bool,
 }
 
+/// When a client gives up on a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timeout {
     /// The scenario's `client_deadline`.
     Usual,
     After(Nanos),
-    /// No timeout. A unary call must still end, at the latest during the run's liveness phase.
+    /// No timeout. A unary call must still complete, at the latest during the run's liveness phase.
     Never,
 }
 
@@ -67,9 +68,10 @@ impl Method {
     }
 }
 
-/// The last argument says whether the oracle has accepted the reply.
+/// Handles a reply or a failure of a call. The last argument says whether the oracle has accepted the reply.
 type OnReply = Rc<dyn Fn(&mut Driver<'_>, &Context, Reply<Bytes>, bool)>;
 
+/// A call in progress.
 struct Call {
     context: Context,
     method: Method,
@@ -83,8 +85,10 @@ enum Transport {
     Json { connection: usize },
 }
 
+/// The state of one simulated etcd client.
 #[derive(Default)]
 pub(super) struct EtcdClient {
+    /// The index of the open gRPC connection in `State::connections`, and its HTTP/2 client.
     grpc: Option<(usize, Client)>,
     calls: Vec<Call>,
     /// The number of calls so far. A restart of the client does not reset it.
@@ -112,7 +116,7 @@ impl EtcdClient {
         self.calls.iter().any(|call| call.method.path == path)
     }
 
-    /// The stream of a method that stays open without a timeout.
+    /// The open gRPC stream of the method `path`, if the client has one without a timeout.
     pub fn stream(&mut self, path: &str) -> Option<&mut ClientCall> {
         self.calls.iter_mut().find_map(|call| match &mut call.transport {
             Transport::Grpc(stream) if call.method.path == path && call.deadline.is_none() => Some(stream),
@@ -131,8 +135,10 @@ impl EtcdClient {
     }
 }
 
-/// A message with gRPC's prefix, as one stored block of gzip. `None` if it is too long for that.
+/// Encodes a gRPC message with the flag "compressed". The gzip data is one stored (uncompressed) block. Returns `None`
+/// if the message is too long for one block.
 fn gzip_message(message: &[u8]) -> Option<Vec<u8>> {
+    // The gzip header, followed by the first byte of a final stored block.
     const HEAD: [u8; 11] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff, 1];
     let length = u16::try_from(message.len()).ok()?;
     let trailer = [crc32fast::hash(message), length.into()].map(u32::to_le_bytes).concat();
@@ -141,7 +147,7 @@ fn gzip_message(message: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Driver<'_> {
-    /// Starts a call whose replies, of the type `R`, matter only to the oracle.
+    /// Starts a call whose replies, which have the type `R`, are only checked by the oracle.
     pub(super) fn call<R: Message + Default + Debug>(
         &mut self,
         client: u8,
@@ -152,7 +158,7 @@ impl Driver<'_> {
         self.call_then::<R>(client, method, requests, query, |_, _| {});
     }
 
-    /// Starts a call. `then` sees each valid reply, or the failure of the call.
+    /// Starts a call, and calls `then` with each reply or failure that the oracle accepts.
     pub(super) fn call_then<R: Message + Default + Debug>(
         &mut self,
         client: u8,
@@ -161,8 +167,10 @@ impl Driver<'_> {
         query: Query,
         then: impl Fn(&mut Driver<'_>, Reply<R>) + 'static,
     ) {
-        let text =
-            self.world.is_traced().then(|| requests.iter().map(|it| summarize(it)).collect::<Vec<_>>().join("; "));
+        let text = self
+            .world
+            .is_traced()
+            .then(|| requests.iter().map(|request| summarize(request)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let has_reply = Cell::new(false);
         let on_reply = move |driver: &mut Driver<'_>, context: &Context, reply: Reply<Bytes>, is_valid| {
@@ -233,7 +241,7 @@ impl Driver<'_> {
         }
         let deadline = match method.timeout {
             Timeout::Usual => Some(now + self.world.scenario.cluster.client_deadline),
-            Timeout::After(span) => Some(now + span),
+            Timeout::After(duration) => Some(now + duration),
             Timeout::Never => None,
         };
         self.etcd_client(client).calls.push(Call { context, method, transport, deadline, on_reply });
@@ -241,7 +249,8 @@ impl Driver<'_> {
         context
     }
 
-    /// Sends the requests in one of the encodings that the scenario allows. Returns the connection too.
+    /// Sends the requests in one of the encodings that the scenario allows. Returns the index of the connection that
+    /// carries them, and the transport of the call.
     fn send_requests(
         &mut self,
         client: u8,
@@ -253,12 +262,12 @@ impl Driver<'_> {
         let number = self.etcd_client(client).call_count;
         let random_bits = self.world.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let variant = if workload.varies_encodings { (random_bits >> 32) as usize % 8 } else { 0 };
-        if method.is_json || workload.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path) {
+        if method.is_json || workload.uses_json && random_bits.is_multiple_of(3) && json::supports_method(method.path) {
             let connection = self.open_etcd_connection(client);
-            headers.extend(if method.is_json { &[] } else { json::OWN_PAGES[variant / 2] });
+            headers.extend(if method.is_json { &[] } else { json::ALLOWED_ORIGIN_HEADERS[variant / 2] });
             let mut request = json::request(method.path, &headers, &requests[0], variant % 2 == 1);
-            let cut = if variant == 0 { 0 } else { (random_bits >> 40) as usize % request.len() };
-            self.send_segment(connection, true, request.split_to(cut));
+            let split_at = if variant == 0 { 0 } else { (random_bits >> 40) as usize % request.len() };
+            self.send_segment(connection, true, request.split_to(split_at));
             self.send_segment(connection, true, request);
             return (connection, Transport::Json { connection });
         }
@@ -327,7 +336,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Runs one turn of a client: it handles the replies and timeouts of its calls, and sends its pending bytes.
+    /// Runs one iteration of a client: handles the replies and timeouts of its calls, and sends its pending bytes.
     pub(super) fn run_etcd_client_iteration(&mut self, client: u8) {
         self.etcd_client(client).timer = Timer::default();
         if self.world.clients[usize::from(client)].paused {
@@ -342,8 +351,7 @@ impl Driver<'_> {
                 continue;
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
-            let is_unavailable =
-                matches!(reply, Err(Failure::Rejected(why, _) | Failure::Unknown(why, _)) if why != Reason::CallClosed);
+            let is_unavailable = matches!(reply, Err(Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) if reason != Reason::CallClosed);
             should_disconnect |=
                 is_unavailable && (self.world.phase != Phase::Safety || self.world.now().0.is_multiple_of(2));
             self.handle_reply(client, call_index, reply);
@@ -351,7 +359,7 @@ impl Driver<'_> {
         if should_disconnect {
             self.disconnect_etcd_client(client);
         } else if let Some((connection, grpc)) = &mut self.etcd_client(client).grpc {
-            // An error can be ignored here, because it comes up again in a later turn.
+            // An error can be ignored here, because it comes up again in a later iteration.
             let _ = grpc.advance();
             let connection = *connection;
             let bytes = grpc.take_output();
@@ -376,7 +384,7 @@ impl Driver<'_> {
         };
         // After the safety phase, only the stable members must make progress, so the client leaves any other member.
         let should_leave_member = phase != Phase::Safety && !stable_members.contains(connection.node);
-        is_open && !connection.has_ended && !should_leave_member
+        is_open && !connection.is_closed && !should_leave_member
     }
 
     /// The next reply of a call, or its failure.
@@ -387,7 +395,7 @@ impl Driver<'_> {
         let reply = match &mut call.transport {
             Transport::Grpc(stream) => stream.poll_encoded(),
             Transport::Json { connection }
-                if connections[*connection].has_ended
+                if connections[*connection].is_closed
                     || json::http2_response(&connections[*connection].received).is_some() =>
             {
                 let reply = json::reply(call.method.path, &connections[*connection].received);
@@ -401,14 +409,14 @@ impl Driver<'_> {
                 sometimes!(self.world.outcome, EtcdJson, is_json);
                 Some(Ok(message))
             }
-            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::call_ended())),
+            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::call_closed())),
             Poll::Ready(Ok(None)) => Some(Err(Failure::Error(Reason::Other, "the call ends without a reply".into()))),
             Poll::Ready(Err(error)) => Some(Err(Failure::of(error))),
             Poll::Pending if call.deadline.is_none_or(|at| at > now) => None,
             Poll::Pending if call.method.timeout == Timeout::Usual => {
                 Some(Err(Failure::Unknown(Reason::Other, "timeout".into())))
             }
-            Poll::Pending => Some(Err(Failure::call_ended())),
+            Poll::Pending => Some(Err(Failure::call_closed())),
         }
     }
 
@@ -432,14 +440,16 @@ impl Driver<'_> {
         on_reply(self, &context, reply, is_valid);
     }
 
-    /// Ends a call. A JSON call closes its connection. An unfinished gRPC call is cancelled just by being dropped.
+    /// Releases the transport of a call. A JSON call closes its connection. An unfinished gRPC call is cancelled just
+    /// by being dropped.
     fn drop_call(&mut self, call: Call) {
         if let Transport::Json { connection } = call.transport {
             self.close_etcd_connection(connection, true);
         }
     }
 
-    /// Tells the oracles of each call that depends on nothing but its gateway.
+    /// Reports to the oracles each call that is waiting only for its gateway: no bytes are in flight, neither side is
+    /// paused, and neither side has an iteration due.
     pub(super) fn report_awaited_calls(&mut self) {
         let now = self.world.now();
         let mut awaited = Vec::new();
@@ -465,7 +475,8 @@ impl Driver<'_> {
 
     /// Closes a client's gRPC connection, and fails the calls on it.
     pub(super) fn disconnect_etcd_client(&mut self, client: u8) {
-        let Some((connection, _)) = self.state_mut().clients.get_mut(usize::from(client)).and_then(|it| it.grpc.take())
+        let Some((connection, _)) =
+            self.state_mut().clients.get_mut(usize::from(client)).and_then(|state| state.grpc.take())
         else {
             return;
         };
@@ -484,7 +495,8 @@ impl Driver<'_> {
     /// Forgets the calls, watches and leases of a client whose process has died.
     pub(super) fn restart_etcd_client(&mut self, client: u8) {
         let Some(state) = self.state_mut().clients.get_mut(usize::from(client)) else { return };
-        (state.resume_at, state.holder) = Default::default();
+        state.resume_at = None;
+        state.holder = LeaseHolder::default();
         mem::take(&mut state.calls).into_iter().for_each(|call| self.drop_call(call));
     }
 }

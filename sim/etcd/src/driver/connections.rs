@@ -1,6 +1,6 @@
 //! The connections between etcd clients and gateways: byte streams on the simulated links.
 //!
-//! As in TCP, a stream travels in *segments* and cannot skip bytes. So if the network loses or damages a segment,
+//! As in TCP, a stream travels in *segments* and cannot skip bytes. So if the network loses or corrupts a segment,
 //! nothing more arrives in that direction, and both ends later learn that the connection is broken. Bytes for a paused
 //! process wait in its receive buffer.
 
@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 /// The longest time until keep-alives detect a broken connection.
 const DETECTION_TIME_MAX: Nanos = Nanos::millis(300);
 
+/// A TCP connection from an etcd client to the gateway of the member `node`.
 pub(super) struct Connection {
     client: u8,
     pub node: NodeId,
@@ -32,7 +33,7 @@ pub(super) struct Connection {
     /// The bytes that the client has not read yet.
     pub received: Vec<u8>,
     /// Whether the client's end knows that no more bytes will arrive.
-    pub has_ended: bool,
+    pub is_closed: bool,
 }
 
 /// The state of the member's end of a connection.
@@ -80,7 +81,7 @@ impl Driver<'_> {
             in_flight: Default::default(),
             is_cut: [false; 2],
             received: Vec::new(),
-            has_ended: false,
+            is_closed: false,
         });
         connection
     }
@@ -92,6 +93,7 @@ impl Driver<'_> {
         if member_end == MemberEnd::Open { self.world.applied(node) } else { Index::ZERO }
     }
 
+    /// The network addresses `(from, to)` of one direction of a connection. Clients are numbered after the members.
     fn etcd_link(&self, connection: usize, is_to_member: bool) -> (u8, u8) {
         let Connection { client, node, .. } = self.state().connections[connection];
         let client = self.world.scenario.cluster.nodes + client;
@@ -121,16 +123,16 @@ impl Driver<'_> {
         }
         let link = self.etcd_link(connection, is_to_member);
         let kind = if is_to_member { MessageKind::Request } else { MessageKind::Response };
-        let subject = MessageFields { kind, view: None, index: None };
+        let fields = MessageFields { kind, view: None, index: None };
         let leaves_at = self.world.departure_time(link, || bytes.len() as u64);
         let arrivals =
-            self.world.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
+            self.world.send_on_link(leaves_at, link, MessageKey { fields, number: 1 << 62 | connection as u64 });
         let message_id = self.world.next_message_id();
         if self.world.is_traced() {
             let text = if bytes.is_empty() { "HungUp".into() } else { format!("Http {} bytes", bytes.len()) };
-            self.world.trace_sent(message_id, link, subject, arrivals, text);
+            self.world.trace_sent(message_id, link, fields, arrivals, text);
         }
-        match (arrivals.iter().next(), arrivals.damage) {
+        match (arrivals.iter().next(), arrivals.corruption) {
             (Some(at), None) => {
                 self.state_mut().connections[connection].in_flight[direction].push_back(bytes);
                 self.world.schedule_step(at, EtcdStep::Segment { connection, is_to_member, link, message_id });
@@ -145,6 +147,7 @@ impl Driver<'_> {
         }
     }
 
+    /// Schedules the time at which keep-alives detect that a connection is broken.
     fn schedule_reset(&mut self, connection: usize) {
         let delay =
             self.world.choose.duration((Nanos::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
@@ -158,11 +161,11 @@ impl Driver<'_> {
         let bytes = state.in_flight[usize::from(is_to_member)].pop_front().expect("each segment arrives once");
         let is_received = if is_to_member {
             self.receive_at_gateway(connection, &bytes)
-        } else if state.has_ended {
+        } else if state.is_closed {
             false
         } else {
             state.received.extend_from_slice(&bytes);
-            state.has_ended = bytes.is_empty();
+            state.is_closed = bytes.is_empty();
             let client = state.client;
             self.wake_etcd_client(client);
             true
@@ -173,7 +176,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Returns false if the member's end of the connection is closed.
+    /// Passes a segment to the member's gateway. Returns false if the member's end of the connection is closed.
     fn receive_at_gateway(&mut self, connection: usize, bytes: &[u8]) -> bool {
         let Connection { client, node, member_end, .. } = self.state().connections[connection];
         let id = ConnectionId(connection as u64);
@@ -204,7 +207,7 @@ impl Driver<'_> {
     pub(super) fn reset_etcd_connection(&mut self, connection: usize) {
         let state = &mut self.state_mut().connections[connection];
         state.is_cut = [true; 2];
-        state.has_ended = true;
+        state.is_closed = true;
         let client = state.client;
         let node = state.node;
         if std::mem::replace(&mut state.member_end, MemberEnd::Closed) == MemberEnd::Open {

@@ -1,4 +1,4 @@
-//! Random calls of the services that Ios adds to etcd's, which the web console uses.
+//! Random calls of the services that Ios offers in addition to etcd's. The web console uses these services.
 
 use super::{Driver, calls::Method};
 use crate::oracles::{Query, console::Undo};
@@ -18,25 +18,25 @@ fn or_default(value: u32, default: u32) -> u32 {
 }
 
 impl Driver<'_> {
-    pub(super) fn call_console(&mut self, client: u8, random: &mut Random) {
-        let prefix = Bytes::from(*random.pick(&["k", "k0", "etcd/", "etcd/k1", "~"]));
-        let limit = random.below(4) as u32;
-        match random.below(10) {
-            0 | 1 => self.call_changes(client, prefix, limit, random),
+    pub(super) fn call_console(&mut self, client: u8, rng: &mut Random) {
+        let prefix = Bytes::from(*rng.pick(&["k", "k0", "etcd/", "etcd/k1", "~"]));
+        let limit = rng.below(4) as u32;
+        match rng.below(10) {
+            0 | 1 => self.call_changes(client, prefix, limit, rng),
             2 => {
-                let time = UnixTime(self.world.oracles.model.model.state().time().0.saturating_sub(random.below(999)));
+                let time = UnixTime(self.world.oracles.model.model.state().time().0.saturating_sub(rng.below(999)));
                 let call = ("/iospb.History/Revision", pb::RevisionRequest { time_ms: time.0.cast_signed() });
                 self.call_read::<pb::RevisionResponse>(client, call, Operation::RevisionAt { time });
             }
-            3 => self.call_sizes(client, prefix, limit, random),
+            3 => self.call_sizes(client, prefix, limit, rng),
             4 => self.describe_leases(client, limit),
             5 => self.call::<pb::LocksResponse>(client, Method::unary("/iospb.Holders/Locks"), &[()], Query::ListLocks),
             6 => self.call::<pb::WhoAmIResponse>(client, Method::unary("/iospb.Identity/WhoAmI"), &[()], Query::WhoAmI),
-            _ => self.call_undo(client, random),
+            _ => self.call_undo(client, rng),
         }
     }
 
-    /// Calls a method that means `operation`.
+    /// Calls a method that the gateway translates into the read `operation`, against which the oracle checks the reply.
     fn call_read<R: Message + Default + Debug>(
         &mut self,
         client: u8,
@@ -47,14 +47,14 @@ impl Driver<'_> {
         self.call::<R>(client, Method::unary(path), &[request], query);
     }
 
-    fn call_changes(&mut self, client: u8, key: Bytes, limit: u32, random: &mut Random) {
-        let revision = self.request_generator(client, random).revision().cast_unsigned();
+    fn call_changes(&mut self, client: u8, key: Bytes, limit: u32, rng: &mut Random) {
+        let revision = self.request_generator(client, rng).revision().cast_unsigned();
         let mut end = Vec::new();
-        let before_revision = *random.pick(&[0, revision]);
-        let cursor = *random.pick(&[0, 0, 0, 5]);
-        let prefix = !random.one_in(3);
-        let value_bytes = random.below(3) as u32;
-        let url_query = ChangeQuery {
+        let before_revision = *rng.pick(&[0, revision]);
+        let cursor = *rng.pick(&[0, 0, 0, 5]);
+        let prefix = !rng.one_in(3);
+        let value_bytes = rng.below(3) as u32;
+        let change_query = ChangeQuery {
             keys: if prefix { Keys::with_prefix(&key, b"", &mut end) } else { Keys::One(&key) },
             first: Revision(0),
             last: Revision(if before_revision == 0 { u64::MAX } else { before_revision - 1 }),
@@ -68,12 +68,12 @@ impl Driver<'_> {
         self.call_read::<pb::HistoryResponse>(
             client,
             ("/iospb.History/Changes", request),
-            Operation::Changes(url_query),
+            Operation::Changes(change_query),
         );
     }
 
-    fn call_sizes(&mut self, client: u8, prefix: Bytes, limit: u32, random: &mut Random) {
-        let measure = *random.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"1")]);
+    fn call_sizes(&mut self, client: u8, prefix: Bytes, limit: u32, rng: &mut Random) {
+        let measure = *rng.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"1")]);
         let read =
             Operation::Sizes(SizeQuery { prefix: &prefix, measure, cursor: b"", limit: or_default(limit, 1000) });
         let prefix = prefix.clone();
@@ -88,28 +88,28 @@ impl Driver<'_> {
     }
 
     fn describe_leases(&mut self, client: u8, limit: u32) {
-        let url_query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
+        let lease_query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
         let path = "/iospb.Holders/Leases";
         let request = pb::LeasesRequest { limit: limit.into(), cursor: 0 };
         let query = Query::Read {
-            operation: encode_list(&[Operation::DescribeLeases(url_query)]),
+            operation: encode_list(&[Operation::DescribeLeases(lease_query)]),
             rows_max: or_default(limit, 1000),
         };
         self.call::<pb::LeasesResponse>(client, Method::unary(path), &[request], query);
     }
 
-    fn call_undo(&mut self, client: u8, random: &mut Random) {
-        let mut generator = self.request_generator(client, random);
+    fn call_undo(&mut self, client: u8, rng: &mut Random) {
+        let mut generator = self.request_generator(client, rng);
         let first = generator.revision();
         let executed = generator.executed;
-        let last_revision = *random.pick(&[0, executed]);
-        let dry_run = random.one_in(3);
-        let with_leases = random.one_in(2);
+        let last_revision = *rng.pick(&[0, executed]);
+        let dry_run = rng.one_in(3);
+        let with_leases = rng.one_in(2);
         let workload = &self.world.scenario.workload;
         let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
         let key = Bytes::from(prefix);
         let cursor = Bytes::new();
-        let is_revert = first > 1 && random.one_in(2);
+        let is_revert = first > 1 && rng.one_in(2);
         let last = if last_revision == 0 && !is_revert { first } else { last_revision };
         let query = Query::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
         if is_revert {

@@ -29,6 +29,7 @@ use iosdb_sim::{
 };
 use std::collections::BTreeMap;
 
+/// A member's gateway, with the state that its driver keeps.
 pub(super) struct SimGateway {
     pub gateway: Gateway,
     pub timer: Timer,
@@ -47,13 +48,13 @@ impl SimGateway {
 }
 
 impl Driver<'_> {
-    /// The gateway of a running member.
+    /// The gateway of a running member. Creates the gateway on first use.
     pub(super) fn gateway(&mut self, id: NodeId) -> &mut Gateway {
         if !self.state().gateways.contains_key(&id) {
             let mut limits = limits_of(self.world.gateway_limits_of(id));
             let incarnation = self.world.processes[usize::from(id.0)].incarnation;
             let seed = self.world.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
-            // Only a run with quiet periods waits for the shipped interval.
+            // Only a run with quiet periods is long enough for the default interval of progress notifications.
             if !self.world.scenario.workload.has_bursts() {
                 limits.progress_interval = self.world.scenario.cluster.options.election_timeout.times(2);
             }
@@ -136,7 +137,7 @@ impl Driver<'_> {
         let has_leader = member.status.leader.is_some();
         let is_learner = member.status.role == ReportedRole::Learner;
         let is_available = member.unavailability.is_none();
-        self.report(EtcdEvent::GatewayTurned {
+        self.report(EtcdEvent::GatewayIterationBegan {
             id,
             has_leader,
             is_learner,
@@ -177,6 +178,7 @@ impl Driver<'_> {
         self.state_mut().gateways.get_mut(&id).expect("the member has a gateway")
     }
 
+    /// Handles the connections whose deadline has passed: aborts a stalled stream, or else closes the connection.
     fn time_out_connections(&mut self, id: NodeId, now: Time) {
         for (connection, _) in Vec::from_iter(self.sim_gateway(id).deadlines.extract_if(.., |_, at| *at <= now)) {
             if self.gateway(id).abort_stalled(now, connection) {
@@ -201,9 +203,9 @@ impl Driver<'_> {
         MemberStatus { status, unavailability, oldest_revision, usage, auth, storage, unix_ns: self.world.now().0 }
     }
 
-    /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A
-    /// membership change is refused unless the fault budget admits it, just like a change
-    /// that the simulated operator requests.
+    /// Passes an input from the gateway to its node. The oracles treat the input like that of any other client. A
+    /// membership change is rejected unless the fault budget admits it, just like a change that the simulated operator
+    /// requests.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {
@@ -237,6 +239,7 @@ impl Driver<'_> {
         self.world.step_node(id, input, None);
     }
 
+    /// Sends the gateway's pending output, and closes the connections that the gateway has given up.
     fn flush_gateway(&mut self, id: NodeId) {
         for connection in self.gateway(id).take_unsent() {
             let SimGateway { gateway, deadlines, .. } = self.sim_gateway(id);
@@ -257,7 +260,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Ends the gateway's open calls when its member has shut down.
+    /// Fails the gateway's open calls when its member has shut down.
     pub(super) fn stop_gateway(&mut self, id: NodeId) {
         if self.state().gateways.contains_key(&id) {
             let now = self.local_time(id);
@@ -266,10 +269,10 @@ impl Driver<'_> {
         }
     }
 
-    /// Removes the gateway of a member whose process has ended.
+    /// Removes the gateway of a member whose process has exited, and breaks its connections.
     pub(super) fn drop_gateway(&mut self, id: NodeId, is_power_loss: bool) {
-        if let Some(dead) = self.state_mut().gateways.remove(&id) {
-            dead.timer.cancel(self.world);
+        if let Some(gateway) = self.state_mut().gateways.remove(&id) {
+            gateway.timer.cancel(self.world);
             self.break_etcd_connections(id, is_power_loss);
         }
     }

@@ -25,15 +25,16 @@ const PATHS: [(&str, &str); 13] = [
 
 pub(super) type Headers = &'static [(&'static str, &'static str)];
 
-/// The headers of a program, of two pages that the member has served, and of Node.js. All must be served.
-pub(super) const OWN_PAGES: [Headers; 4] = [
+/// Headers that the gateway must accept: those of a plain HTTP client, of two pages that the member itself has served,
+/// and of Node.js.
+pub(super) const ALLOWED_ORIGIN_HEADERS: [Headers; 4] = [
     &[],
     &[("host", "localhost"), ("origin", "http://localhost:80"), ("sec-fetch-site", "same-origin")],
     &[("host", "[::1]:2379"), ("referer", "https://[::1]:2379/ui"), ("accept-language", "en")],
     &[("accept-language", "*"), ("sec-fetch-mode", "cors")],
 ];
-/// The headers of browsers that may act for another site. All must be refused.
-pub(super) const FOREIGN_PAGES: [Headers; 6] = [
+/// Headers that the gateway must reject, because they come from a browser that may act for another site.
+pub(super) const CROSS_ORIGIN_HEADERS: [Headers; 6] = [
     &[("host", "localhost"), ("origin", "http://localhost:8080")],
     &[("host", "localhost"), ("origin", "null")],
     &[("host", "localhost"), ("sec-fetch-site", "cross-site")],
@@ -59,7 +60,7 @@ fn url_path(path: &str) -> Option<&'static str> {
 }
 
 /// Whether clients may call the method with this gRPC path as JSON.
-pub(super) fn serves(path: &str) -> bool {
+pub(super) fn supports_method(path: &str) -> bool {
     url_path(path).is_some()
 }
 
@@ -87,12 +88,13 @@ pub(super) fn request(path: &str, headers: &[(&str, &str)], message: &[u8], pref
     format!("POST {url} HTTP/1.1\r\n{headers}content-length: {length}\r\n\r\n{body}").into()
 }
 
-/// All that a client sends on a connection with one request. Its windows have room for any reply.
+/// Encodes everything that a client sends on an HTTP/2 connection with one request. The flow control windows are large
+/// enough for any reply.
 fn http2_request<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>, body: &[u8]) -> Bytes {
     let frame = |kind, flags, stream, payload: &[u8]| {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
     };
-    // In HPACK, a text below 127 bytes has its length in one byte.
+    // In HPACK, the length of a string shorter than 127 bytes takes one byte.
     let literal = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
     let block: Vec<u8> = headers.flat_map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).collect();
     let window = (1_u32 << 30).to_be_bytes();
@@ -107,8 +109,10 @@ fn http2_request<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>, body: &[
     frames.concat().into()
 }
 
-/// Whether the status is 200, and the body. `None` unless a whole response of HTTP/2 has arrived.
+/// Parses an HTTP/2 response. Returns whether the status is 200, and the body, or `None` if the response is not
+/// complete yet.
 pub(super) fn http2_response(mut received: &[u8]) -> Option<(bool, Vec<u8>)> {
+    // The entry `:status: 200` of HPACK's static table.
     const STATUS_200: u8 = 0x88;
     let mut is_ok = false;
     let mut body = Vec::new();
@@ -127,13 +131,14 @@ pub(super) fn http2_response(mut received: &[u8]) -> Option<(bool, Vec<u8>)> {
     }
 }
 
+/// Parses an HTTP/1.1 response. Returns whether the status is 200, and the body.
 fn http1_response(received: &[u8]) -> Option<(bool, Vec<u8>)> {
     let (head, mut rest) = str::from_utf8(received).ok()?.split_once("\r\n\r\n")?;
     let mut body = String::new();
     while head.contains("transfer-encoding: chunked") && !rest.is_empty() {
         let (length, chunk) = rest.split_once("\r\n")?;
         let (chunk, after) = chunk.split_at_checked(usize::from_str_radix(length, 16).ok()?)?;
-        body = body + chunk;
+        body += chunk;
         rest = after.strip_prefix("\r\n")?;
     }
     Some((head.starts_with("HTTP/1.1 200"), (body + rest).into()))

@@ -1,4 +1,4 @@
-//! Random calls of the service `KV`.
+//! Random calls of etcd's `KV` service.
 
 use super::{Driver, calls::Method, executed_revision, unusual::make_unusual};
 use crate::oracles::{Failure, Query, Reply, kv::header_of};
@@ -20,17 +20,17 @@ pub(super) const KEY_COUNT: u64 = 5;
 
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
-    pub random: &'a mut Random,
+    pub rng: &'a mut Random,
     /// The highest revision that any member has executed.
     pub executed: i64,
     /// The store is compacted at least up to this revision.
     pub compacted: i64,
     group: KeyGroup,
-    /// The start and the end of a range that covers the queue of the lock.
-    around_queue: (&'static str, &'static str),
+    /// The start and the end of a range that includes the keys of the lock's queue.
+    lock_queue_range: (&'static str, &'static str),
     value: Bytes,
     lease: i64,
-    /// The keys that the operations generated so far do not write. etcd refuses a transaction that writes a key twice.
+    /// The keys that the operations generated so far do not write. etcd rejects a transaction that writes a key twice.
     unwritten_keys: Vec<u64>,
 }
 
@@ -41,15 +41,15 @@ impl RequestGenerator<'_> {
 
     /// A random `(key, range_end)`. The range may cover keys that this module writes, keys of other workloads, or both.
     pub fn keys(&mut self) -> (Bytes, Bytes) {
-        let first = self.random.below(KEY_COUNT);
-        match self.random.below(8) {
+        let first = self.rng.below(KEY_COUNT);
+        match self.rng.below(8) {
             0 => ("\0".into(), "\0".into()),
             1 => ("k".into(), "l".into()),
             2 => ("k0".into(), Bytes::new()),
-            3 => (self.around_queue.0.into(), self.around_queue.1.into()),
+            3 => (self.lock_queue_range.0.into(), self.lock_queue_range.1.into()),
             4 => (self.key(first), "\0".into()),
             5 => {
-                let end = first + 1 + self.random.below(3);
+                let end = first + 1 + self.rng.below(3);
                 (self.key(first), self.key(end))
             }
             _ => (self.key(first), Bytes::new()),
@@ -58,28 +58,29 @@ impl RequestGenerator<'_> {
 
     /// A recent revision, or a revision that differs from the compacted revision by at most 1.
     pub fn revision(&mut self) -> i64 {
-        let is_near_compaction = self.compacted > 0 && self.random.one_in(3);
+        let is_near_compaction = self.compacted > 0 && self.rng.one_in(3);
         let (base, spread) = if is_near_compaction { (self.compacted + 1, 3) } else { (self.executed, 8) };
-        (base - self.random.below(spread) as i64).clamp(1, self.executed.max(1))
+        (base - self.rng.below(spread) as i64).clamp(1, self.executed.max(1))
     }
 
+    /// Returns a random revision with a probability of 1 in `one_in`, and otherwise 0, which means "not set".
     fn revision_or_zero(&mut self, one_in: u64) -> i64 {
-        if self.random.one_in(one_in) { self.revision() } else { 0 }
+        if self.rng.one_in(one_in) { self.revision() } else { 0 }
     }
 
     fn range(&mut self) -> RangeRequest {
         let (key, range_end) = self.keys();
-        let sort_order = self.random.below(3) as i32;
+        let sort_order = self.rng.below(3) as i32;
         RangeRequest {
             key,
             range_end,
-            limit: if self.random.one_in(2) { self.random.below(4) as i64 } else { 0 },
+            limit: if self.rng.one_in(2) { self.rng.below(4) as i64 } else { 0 },
             revision: self.revision_or_zero(3),
             sort_order,
-            sort_target: if sort_order == 0 { 0 } else { self.random.below(5) as i32 },
-            serializable: self.random.one_in(4),
-            keys_only: self.random.one_in(4),
-            count_only: self.random.one_in(8),
+            sort_target: if sort_order == 0 { 0 } else { self.rng.below(5) as i32 },
+            serializable: self.rng.one_in(4),
+            keys_only: self.rng.one_in(4),
+            count_only: self.rng.one_in(8),
             min_mod_revision: self.revision_or_zero(10),
             max_mod_revision: self.revision_or_zero(10),
             min_create_revision: self.revision_or_zero(10),
@@ -87,36 +88,37 @@ impl RequestGenerator<'_> {
         }
     }
 
+    /// Generates a range, put, delete or transaction. `depth` is the number of enclosing transactions.
     fn operation(&mut self, depth: u32) -> Request {
-        let kind = self.random.below(10);
+        let kind = self.rng.below(10);
         if kind < 3 && depth < 2 && (depth == 0 || kind == 0) {
             return Request::RequestTxn(self.transaction(depth + 1));
         }
         if kind < 5 || self.unwritten_keys.is_empty() {
             let mut range = self.range();
-            if depth == 0 && self.random.one_in(10) {
-                range.revision = self.executed + 1 + self.random.below(2) as i64;
+            if depth == 0 && self.rng.one_in(10) {
+                range.revision = self.executed + 1 + self.rng.below(2) as i64;
             }
             return Request::RequestRange(range);
         }
-        let number = self.unwritten_keys.swap_remove(self.random.below(self.unwritten_keys.len() as u64) as usize);
+        let number = self.unwritten_keys.swap_remove(self.rng.below(self.unwritten_keys.len() as u64) as usize);
         let key = self.key(number);
-        let prev_kv = self.random.one_in(2);
+        let prev_kv = self.rng.one_in(2);
         if kind == 5 {
-            let range_end = if depth == 0 && self.random.one_in(2) { self.group.end.into() } else { Bytes::new() };
+            let range_end = if depth == 0 && self.rng.one_in(2) { self.group.end.into() } else { Bytes::new() };
             return Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv });
         }
-        let ignore_value = self.random.one_in(10);
-        let ignore_lease = self.random.one_in(10);
+        let ignore_value = self.rng.one_in(10);
+        let ignore_lease = self.rng.one_in(10);
         let value = if ignore_value { Bytes::new() } else { self.value.clone() };
-        let lease = if !ignore_lease && self.random.one_in(2) { self.lease } else { 0 };
+        let lease = if !ignore_lease && self.rng.one_in(2) { self.lease } else { 0 };
         Request::RequestPut(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
     }
 
     fn transaction(&mut self, depth: u32) -> TxnRequest {
-        let compare = (0..self.random.below(3)).map(|_| self.compare()).collect();
+        let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
         let mut branch = |length_max: u64| {
-            let length = self.random.below(length_max + 1);
+            let length = self.rng.below(length_max + 1);
             (0..length).map(|_| RequestOp { request: Some(self.operation(depth)) }).collect()
         };
         TxnRequest { compare, success: branch(4), failure: branch(2) }
@@ -124,14 +126,14 @@ impl RequestGenerator<'_> {
 
     fn compare(&mut self) -> Compare {
         let (key, range_end) = self.keys();
-        let target = match self.random.below(5) {
-            0 => TargetUnion::Version(self.random.below(3) as i64),
+        let target = match self.rng.below(5) {
+            0 => TargetUnion::Version(self.rng.below(3) as i64),
             1 => TargetUnion::CreateRevision(self.revision_or_zero(2)),
             2 => TargetUnion::ModRevision(self.revision_or_zero(2)),
-            3 => TargetUnion::Lease(*self.random.pick(&[0, self.lease])),
+            3 => TargetUnion::Lease(*self.rng.pick(&[0, self.lease])),
             _ => TargetUnion::Value(self.value.clone()),
         };
-        Compare { range_end, result: self.random.below(4) as i32, ..equals(key, target) }
+        Compare { range_end, result: self.rng.below(4) as i32, ..equals(key, target) }
     }
 }
 
@@ -150,34 +152,34 @@ pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
 }
 
 impl Driver<'_> {
-    pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
+    pub(super) fn request_generator<'a>(&mut self, client: u8, rng: &'a mut Random) -> RequestGenerator<'a> {
         let executed = executed_revision(self.world);
         let compacted = self.state().check.compacted;
         let state = self.etcd_client(client);
         let value = state.unique_value(client);
         let lease = state.holder.lease;
         let unwritten_keys = (0..KEY_COUNT).collect();
-        let group = generate_key_group(&self.world.scenario, KeyGroup::ETCD, random);
-        let around_queue = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
-        RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
+        let group = generate_key_group(&self.world.scenario, KeyGroup::ETCD, rng);
+        let lock_queue_range = ("etcd/", if self.world.scenario.workload.shared_keys { "m" } else { "etcd0" });
+        RequestGenerator { rng, executed, compacted, group, lock_queue_range, value, lease, unwritten_keys }
     }
 
-    pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {
-        let mut generator = self.request_generator(client, random);
-        if generator.random.one_in(10) {
+    pub(super) fn call_kv(&mut self, client: u8, rng: &mut Random) {
+        let mut generator = self.request_generator(client, rng);
+        if generator.rng.one_in(10) {
             return self.call_compact(client, generator.revision());
         }
         let mut request = generator.operation(0);
-        if random.one_in(20) {
-            return self.call_invalid(client, random);
+        if rng.one_in(20) {
+            return self.call_invalid(client, rng);
         }
         // `make_unusual` mutates one part of the request. Writes are mutated less often than other requests, because a
         // mutated write is invalid, and a run needs valid writes.
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
-        match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
+        match rng.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, rng)).flatten() {
             Some(reason) => self.send_kv(client, &request, Method::unary, Query::Invalid(reason), |_, _| {}),
             None => match request {
-                Request::RequestRange(range) if random.one_in(4) => self.call_range_stream(client, range),
+                Request::RequestRange(range) if rng.one_in(4) => self.call_range_stream(client, range),
                 request => self.call_kv_method(client, request, Method::unary, |_, _| {}),
             },
         }

@@ -1,5 +1,5 @@
-//! Random calls of etcd's services `Lease`, `Lock` and `Election`. A client gets a lease, and uses it to win a lock or
-//! a campaign. With `etcd_lease_retries`, it contends again after each release.
+//! Random calls of etcd's `Lease`, `Lock` and `Election` services. A client obtains a lease, and uses it to acquire a
+//! lock or to win an election. With the setting `etcd_lease_retries`, the client contends again after each release.
 
 use super::{
     Driver, EtcdStep,
@@ -23,9 +23,9 @@ use iosdb_gateway::messages::{
 };
 use iosdb_sim::{Oracle, Random, internals::oracles::leaks::ABANDONED_LOCKS};
 
-/// How often a client calls `Lock` or `Campaign` with one lease, and how often it repeats other calls.
+/// The maximum number of `Lock` and `Campaign` calls with one lease. The same limit applies to retries of other calls.
 const ATTEMPTS_MAX: u8 = 4;
-/// Keeps the random choices of retries apart from those of each [`Activity`](super::Activity).
+/// Keeps the random choices of retries independent of the random choices of each [`Activity`](super::Activity).
 const RETRY_STREAM: u32 = 5 << 24;
 
 /// What one client knows about its own lease.
@@ -37,15 +37,16 @@ pub(super) struct LeaseHolder {
     lock_calls: u8,
     /// The key with which the client last won the lock or election. It may have been deleted since.
     won_key: Option<LeaderKey>,
-    /// The releases that were not acknowledged. As in etcd, such a one may still delete the key of a later call.
-    open_releases: u32,
-    /// The number of repeated calls other than `Lock` and `Campaign`, since the grant of `lease`.
+    /// The number of releases that were not acknowledged. As in etcd, such a release may still take effect, and delete
+    /// the key of a later call.
+    unacknowledged_releases: u32,
+    /// The number of retries of calls other than `Lock` and `Campaign` since `lease` was granted.
     retries: u8,
 }
 
-/// The calls that a client repeats after a failure. A contender repeats `Lock` or `Campaign`.
+/// The calls that a client retries after a failure. `Contender` stands for `Lock` or `Campaign`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Repeatable {
+pub enum RetryableCall {
     Contender,
     KeepAlive,
     Revoke,
@@ -59,25 +60,25 @@ fn method(path: &'static str) -> Method {
 
 impl Driver<'_> {
     /// Makes one random call of these services for the client.
-    pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
+    pub(super) fn use_lease(&mut self, client: u8, rng: &mut Random) {
         let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.state().clients[usize::from(client)].holder;
-        let has_ended = self.state().check.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
-        match (random.below(16), won_key.clone()) {
-            (roll, _) if lease == 0 || has_ended && roll >= 4 || roll == 15 => self.call_grant(client, random),
-            (8.., _) if lock_calls == 0 => self.contend(client, lease, random),
+        let is_gone = self.state().check.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
+        match (rng.below(16), won_key.clone()) {
+            (roll, _) if lease == 0 || is_gone && roll >= 4 || roll == 15 => self.call_grant(client, rng),
+            (8.., _) if lock_calls == 0 => self.contend(client, lease, rng),
             (0 | 1, Some(leader)) | (8..10, Some(leader)) => self.call_proclaim(client, leader),
-            (10..13, Some(leader)) => self.release(client, leader, random),
+            (10..13, Some(leader)) => self.release(client, leader, rng),
             (2, _) => self.call_time_to_live(client, lease),
-            (3, _) if random.one_in(2) => self.call_leases(client),
+            (3, _) if rng.one_in(2) => self.call_leases(client),
             (4, _) => self.call_leader(client),
-            (5, _) => self.call_observe(client, random),
+            (5, _) => self.call_observe(client, rng),
             (3 | 13, _) => self.call_revoke(client, lease),
-            _ => self.call_keep_alive(client, lease, random),
+            _ => self.call_keep_alive(client, lease, rng),
         }
     }
 
-    fn call_grant(&mut self, client: u8, random: &mut Random) {
-        let id = if random.one_in(3) { (1 << 62) + random.below(1 << 60) as i64 } else { 0 };
+    fn call_grant(&mut self, client: u8, rng: &mut Random) {
+        let id = if rng.one_in(3) { (1 << 62) + rng.below(1 << 60) as i64 } else { 0 };
         let request = LeaseGrantRequest { ttl: TTL, id };
         let method = method("/etcdserverpb.Lease/LeaseGrant");
         self.call_then(client, method, &[request], Query::Grant(id), move |driver, reply| {
@@ -91,13 +92,18 @@ impl Driver<'_> {
     }
 
     /// Refreshes the client's lease, and sometimes up to two more leases of any client.
-    fn call_keep_alive(&mut self, client: u8, id: i64, random: &mut Random) {
-        let others = self.state().check.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
+    fn call_keep_alive(&mut self, client: u8, id: i64, rng: &mut Random) {
+        let others = self.state().check.leases.keys().copied().filter(|_| rng.one_in(8)).take(2);
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
         let query = Query::KeepAlive(requests.iter().map(|request| request.id).collect());
         let method = Method { is_stream: true, ..method("/etcdserverpb.Lease/LeaseKeepAlive") };
         self.call_then(client, method, &requests, query, move |driver, reply: Reply<LeaseKeepAliveResponse>| {
-            driver.plan_retry(client, id, Repeatable::KeepAlive, reply.err().filter(|it| !it.is_end_of_call()));
+            driver.schedule_retry(
+                client,
+                id,
+                RetryableCall::KeepAlive,
+                reply.err().filter(|failure| !failure.is_call_closed()),
+            );
         });
     }
 
@@ -105,7 +111,7 @@ impl Driver<'_> {
         let request = LeaseRevokeRequest { id };
         let method = method("/etcdserverpb.Lease/LeaseRevoke");
         self.call_then::<LeaseRevokeResponse>(client, method, &[request], Query::Revoke(id), move |driver, reply| {
-            driver.plan_retry(client, id, Repeatable::Revoke, reply.err());
+            driver.schedule_retry(client, id, RetryableCall::Revoke, reply.err());
         });
     }
 
@@ -123,19 +129,19 @@ impl Driver<'_> {
     // ---- Locks and elections.
 
     /// Calls either `Lock` or `Campaign` with the lease.
-    fn contend(&mut self, client: u8, lease: i64, random: &mut Random) {
+    fn contend(&mut self, client: u8, lease: i64, rng: &mut Random) {
         self.etcd_client(client).holder.lock_calls += 1;
-        let retries = self.world.scenario.workload.etcd.retries_locks;
-        let end = move |driver: &mut Driver<'_>, failure| match failure {
+        let retries_locks = self.world.scenario.workload.etcd.retries_locks;
+        let on_completion = move |driver: &mut Driver<'_>, failure| match failure {
             None => driver.etcd_client(client).holder.won_key = driver.state().check.leases[&lease].held_key.clone(),
-            failure => driver.plan_retry(client, lease, Repeatable::Contender, failure),
+            failure => driver.schedule_retry(client, lease, RetryableCall::Contender, failure),
         };
-        let has_timeout = random.one_in(if retries { 2 } else { 4 });
-        let timeout = if has_timeout { Timeout::After(Nanos::millis(random.below(500))) } else { Timeout::Never };
-        if random.one_in(2) {
+        let has_timeout = rng.one_in(if retries_locks { 2 } else { 4 });
+        let timeout = if has_timeout { Timeout::After(Nanos::millis(rng.below(500))) } else { Timeout::Never };
+        if rng.one_in(2) {
             let method = Method { timeout, ..method("/v3lockpb.Lock/Lock") };
             let request = LockRequest { name: queue_name(&self.world.scenario).into(), lease };
-            let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| end(driver, reply.err());
+            let then = move |driver: &mut Driver<'_>, reply: Reply<LockResponse>| on_completion(driver, reply.err());
             return self.call_then(client, method, &[request], Query::Lock(lease), then);
         }
         let request = CampaignRequest {
@@ -144,71 +150,75 @@ impl Driver<'_> {
             value: self.etcd_client(client).unique_value(client),
         };
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
-        let then = move |driver: &mut Driver<'_>, reply: Reply<CampaignResponse>| end(driver, reply.err());
+        let then = move |driver: &mut Driver<'_>, reply: Reply<CampaignResponse>| on_completion(driver, reply.err());
         self.call_then(client, method, &[request], Query::Campaign(lease), then);
     }
 
-    /// Takes a lock that no other call wants, and never releases it.
+    /// Acquires a lock that no other call requests, without a lease, and never releases it.
     pub(super) fn lock_without_lease(&mut self, client: u8, number: u32) {
         let request = LockRequest { name: format!("{ABANDONED_LOCKS}{client}.{number}").into(), lease: 0 };
         self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Query::Other);
     }
 
-    fn plan_retry(&mut self, client: u8, lease: i64, call: Repeatable, failure: Option<Failure>) {
+    /// Schedules a retry if the call was rejected or its outcome is unknown, and the scenario enables such retries.
+    fn schedule_retry(&mut self, client: u8, lease: i64, call: RetryableCall, failure: Option<Failure>) {
         let workload = self.world.scenario.workload.etcd;
-        let retries = if call == Repeatable::Contender { workload.retries_locks } else { workload.retries_leases };
-        if retries && matches!(failure, Some(Failure::Rejected(..) | Failure::Unknown(..))) {
+        let is_enabled =
+            if call == RetryableCall::Contender { workload.retries_locks } else { workload.retries_leases };
+        if is_enabled && matches!(failure, Some(Failure::Rejected(..) | Failure::Unknown(..))) {
             self.world.schedule_step(self.world.now(), EtcdStep::Retry { client, lease, call });
         }
     }
 
-    /// Does what `docs/reference/etcd.md` advises. The old member may learn of the cancellation much later.
-    pub(super) fn retry(&mut self, client: u8, lease: i64, call: Repeatable) {
+    /// Retries a call as `docs/reference/etcd.md` recommends. The member that served the previous attempt may learn of
+    /// its cancellation much later.
+    pub(super) fn retry(&mut self, client: u8, lease: i64, call: RetryableCall) {
         let is_paused = self.world.clients[usize::from(client)].paused;
         let holder = &mut self.etcd_client(client).holder;
-        let attempts = if call == Repeatable::Contender { holder.lock_calls } else { holder.retries };
+        let attempts = if call == RetryableCall::Contender { holder.lock_calls } else { holder.retries };
         if holder.lease != lease || attempts >= ATTEMPTS_MAX || is_paused {
             return;
         }
-        holder.retries += u8::from(call != Repeatable::Contender);
+        holder.retries += u8::from(call != RetryableCall::Contender);
         let won_key = holder.won_key.clone();
-        let random = &mut Random::new(self.world.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
+        let rng = &mut Random::new(self.world.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
         // A new connection usually leads to another member. It also makes the other open calls fail.
-        if call == Repeatable::Contender || random.one_in(2) {
+        if call == RetryableCall::Contender || rng.one_in(2) {
             self.disconnect_etcd_client(client);
         }
         match call {
-            Repeatable::Contender => {
-                self.call_keep_alive(client, lease, random);
-                self.contend(client, lease, random);
+            RetryableCall::Contender => {
+                self.call_keep_alive(client, lease, rng);
+                self.contend(client, lease, rng);
             }
-            Repeatable::KeepAlive => self.call_keep_alive(client, lease, random),
-            Repeatable::Revoke => self.call_revoke(client, lease),
-            Repeatable::Release => won_key.into_iter().for_each(|leader| self.release(client, leader, random)),
+            RetryableCall::KeepAlive => self.call_keep_alive(client, lease, rng),
+            RetryableCall::Revoke => self.call_revoke(client, lease),
+            RetryableCall::Release => won_key.into_iter().for_each(|leader| self.release(client, leader, rng)),
         }
     }
 
-    fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
+    /// Releases the lock or the leadership, with either `Unlock` or `Resign`.
+    fn release(&mut self, client: u8, leader: LeaderKey, rng: &mut Random) {
         let query = Query::Release(leader.clone());
         let lease = leader.lease;
-        self.etcd_client(client).holder.open_releases += 1;
-        let end = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
-            let retries = driver.world.scenario.workload.etcd.retries_leases;
+        self.etcd_client(client).holder.unacknowledged_releases += 1;
+        let on_completion = move |driver: &mut Driver<'_>, failure: Option<Failure>| {
+            let retries_leases = driver.world.scenario.workload.etcd.retries_leases;
             let holder = &mut driver.etcd_client(client).holder;
-            holder.open_releases -= u32::from(failure.is_none());
-            if retries && holder.open_releases == 0 && holder.lease == lease {
+            holder.unacknowledged_releases -= u32::from(failure.is_none());
+            if retries_leases && holder.unacknowledged_releases == 0 && holder.lease == lease {
                 holder.won_key = None;
                 holder.lock_calls = 0;
             }
-            driver.plan_retry(client, lease, Repeatable::Release, failure);
+            driver.schedule_retry(client, lease, RetryableCall::Release, failure);
         };
-        if random.one_in(2) {
-            let then = move |driver: &mut Driver<'_>, reply: Reply<UnlockResponse>| end(driver, reply.err());
+        if rng.one_in(2) {
+            let then = move |driver: &mut Driver<'_>, reply: Reply<UnlockResponse>| on_completion(driver, reply.err());
             let request = UnlockRequest { key: leader.key };
             self.call_then(client, method("/v3lockpb.Lock/Unlock"), &[request], query, then);
         } else {
             let request = ResignRequest { leader: Some(leader) };
-            let then = move |driver: &mut Driver<'_>, reply: Reply<ResignResponse>| end(driver, reply.err());
+            let then = move |driver: &mut Driver<'_>, reply: Reply<ResignResponse>| on_completion(driver, reply.err());
             self.call_then(client, method("/v3electionpb.Election/Resign"), &[request], query, then);
         }
     }
@@ -226,8 +236,8 @@ impl Driver<'_> {
         self.call::<LeaderResponse>(client, method, &[request], Query::Leader);
     }
 
-    fn call_observe(&mut self, client: u8, random: &mut Random) {
-        let timeout = Timeout::After(Nanos::millis(random.below(1000)));
+    fn call_observe(&mut self, client: u8, rng: &mut Random) {
+        let timeout = Timeout::After(Nanos::millis(rng.below(1000)));
         let method = Method { is_stream: true, timeout, ..method("/v3electionpb.Election/Observe") };
         self.call::<LeaderResponse>(
             client,

@@ -1,7 +1,7 @@
-//! Random calls to etcd's services `Cluster`, `Maintenance`, `Auth` and `Health`.
+//! Random calls of etcd's `Cluster`, `Maintenance`, `Auth` and `Health` services.
 //!
-//! Only a scenario's plan changes the membership. So a random call that asks for a membership change names an unknown
-//! member, and must be refused.
+//! Only a scenario's plan may change the membership. So a random call that requests a membership change names an
+//! unknown member, and must be rejected.
 
 use super::{
     Driver,
@@ -32,10 +32,10 @@ const SIMPLE_METHODS: [&str; 5] = [
 ];
 
 impl Driver<'_> {
-    pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
+    pub(super) fn call_maintenance(&mut self, client: u8, rng: &mut Random) {
         let id = UNKNOWN_MEMBER;
         let peer_ur_ls = vec![UNKNOWN_PEER.to_owned()];
-        match random.below(16) {
+        match rng.below(16) {
             0 => self.call::<()>(
                 client,
                 Method::unary("/etcdserverpb.Cluster/MemberAdd"),
@@ -55,8 +55,8 @@ impl Driver<'_> {
                 "/etcdserverpb.Cluster/MemberUpdate",
                 MemberUpdateRequest { id, peer_ur_ls },
             ),
-            4 => self.call_member_list(client, random.one_in(2)),
-            5 => self.call_move_leader(client, random),
+            4 => self.call_member_list(client, rng.one_in(2)),
+            5 => self.call_move_leader(client, rng),
             6 => self.call_status(client),
             7 => self.call_snapshot(client),
             8 => self.list_alarms(client),
@@ -65,13 +65,14 @@ impl Driver<'_> {
                 self.call::<HashResponse>(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], Query::Hash)
             }
             11..14 => {
-                let revision = self.request_generator(client, random).revision();
+                let revision = self.request_generator(client, rng).revision();
                 self.call_hash_kv(client, revision);
             }
-            _ => self.call::<()>(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], Query::Other),
+            _ => self.call::<()>(client, Method::unary(SIMPLE_METHODS[rng.below(5) as usize]), &[()], Query::Other),
         }
     }
 
+    /// Sends a request about [`UNKNOWN_MEMBER`], which must fail with "member not found".
     fn call_expecting_rejection(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call::<()>(client, Method::unary(path), &[request], Query::Invalid(Reason::UnknownMember));
     }
@@ -105,8 +106,8 @@ impl Driver<'_> {
         self.call::<MemberListResponse>(client, method, &[MemberListRequest { linearizable }], query);
     }
 
-    fn call_move_leader(&mut self, client: u8, random: &mut Random) {
-        let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.world.scenario.cluster.nodes)) };
+    fn call_move_leader(&mut self, client: u8, rng: &mut Random) {
+        let request = MoveLeaderRequest { target_id: 1 + rng.below(u64::from(self.world.scenario.cluster.nodes)) };
         self.call::<()>(client, Method::unary("/etcdserverpb.Maintenance/MoveLeader"), &[request], Query::MoveLeader);
     }
 

@@ -49,7 +49,7 @@ use iosdb_sim::{
 };
 use std::collections::BTreeMap;
 
-/// The workload. Register it with `Registry::with`.
+/// The workload that runs etcd clients and gateways. Register it with `Registry::with`.
 pub struct Etcd;
 
 /// The gateways, the etcd clients, their connections, and their oracles.
@@ -99,7 +99,7 @@ impl Workload for Etcd {
         match event {
             WorldEvent::Sampled => driver.report_awaited_calls(),
             WorldEvent::SilenceEnded => driver.wake_gateways(),
-            WorldEvent::CalmBegins => driver.end_etcd_clients(),
+            WorldEvent::CalmBegins => driver.remove_etcd_clients(),
             WorldEvent::MemberShutDown(id) => driver.stop_gateway(id),
             WorldEvent::MemberStops { id, is_power_loss } => driver.drop_gateway(id, is_power_loss),
             WorldEvent::MemberResumed(id) => driver.wake_gateway(id),
@@ -192,11 +192,11 @@ enum EtcdStep {
         activity: Activity,
         number: u32,
     },
-    /// A client repeats a call with this lease that has failed.
+    /// A client retries a failed call that used `lease`.
     Retry {
         client: u8,
         lease: i64,
-        call: leases::Repeatable,
+        call: leases::RetryableCall,
     },
 }
 
@@ -232,12 +232,12 @@ impl Step for EtcdStep {
     }
 }
 
-/// The next scheduled turn of a gateway or a client.
+/// The next scheduled iteration of a gateway or a client.
 #[derive(Clone, Copy, Default)]
 struct Timer(Option<(Handle, Time)>);
 
 impl Timer {
-    /// Schedules `step` for `at`, unless it is already scheduled for an earlier time. Returns the new timer.
+    /// Schedules `step` for `at`, unless the timer already fires at that time or earlier. Returns the new timer.
     #[must_use]
     fn advanced_to(self, world: &mut World, at: Time, step: EtcdStep) -> Self {
         if self.is_due(at) {
@@ -271,7 +271,7 @@ impl Driver<'_> {
         &mut self.state_mut().clients[usize::from(client)]
     }
 
-    /// Passes an event to the oracles. Returns false if it is a violation.
+    /// Passes an event to the oracles. Returns false if they report a violation.
     fn report(&mut self, etcd_event: EtcdEvent) -> bool {
         self.world.check(|state: &mut State, event| {
             state.retention.observe_etcd(&etcd_event);
@@ -290,9 +290,9 @@ impl Driver<'_> {
         }
     }
 
-    /// Ends all etcd clients. Without clients, the gateways stop running too. Called before the optional last part of a
-    /// run, which measures failovers with native clients only.
-    fn end_etcd_clients(&mut self) {
+    /// Removes all etcd clients. Without clients, the gateways stop running too. Called before the optional last part
+    /// of a run, which measures failovers with native clients only.
+    fn remove_etcd_clients(&mut self) {
         for client in std::mem::take(&mut self.state_mut().clients) {
             client.timer.cancel(self.world);
         }
@@ -318,31 +318,32 @@ impl Driver<'_> {
     }
 
     fn take_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
-        let random = &mut Random::new(self.world.choose, client, (activity as u32) << 24 | number);
+        let rng = &mut Random::new(self.world.choose, client, (activity as u32) << 24 | number);
         match activity {
-            Activity::Calls if self.world.scenario.workload.alarms && random.one_in(4) => {
-                self.use_alarms(client, random)
-            }
-            Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
-            Activity::Calls => self.call_kv(client, random),
-            Activity::Watches => self.use_watch_stream(client, random),
-            // A tenant is a client with restricted rights. It uses leases and locks only among shared keys.
+            Activity::Calls if self.world.scenario.workload.alarms && rng.one_in(4) => self.use_alarms(client, rng),
+            Activity::Calls if rng.below(5) == 0 => self.call_maintenance(client, rng),
+            Activity::Calls => self.call_kv(client, rng),
+            Activity::Watches => self.use_watch_stream(client, rng),
+            // A tenant is a client with restricted permissions. It uses leases and locks only if the scenario has
+            // `shared_keys`.
             Activity::Leases if self.world.is_tenant(client) && !self.world.scenario.workload.shared_keys => {}
-            // Only a quiet period outlasts the lease that such a call gets.
-            Activity::Leases if self.world.scenario.workload.has_bursts() && random.one_in(16) => {
+            // A `Lock` call without a lease gets one from the gateway. Only a run with quiet periods is long enough for
+            // that lease to expire.
+            Activity::Leases if self.world.scenario.workload.has_bursts() && rng.one_in(16) => {
                 self.lock_without_lease(client, number)
             }
-            Activity::Leases => self.use_lease(client, random),
-            Activity::RareCalls => match random.below(8) {
-                0..4 if self.world.scenario.workload.users && client == 0 => self.manage_users(random),
-                2..6 if self.world.scenario.workload.user_limits => self.call_as_limited_user(client, random),
-                0 | 1 | 6 => self.call_unusual(client, random),
-                _ => self.call_console(client, random),
+            Activity::Leases => self.use_lease(client, rng),
+            Activity::RareCalls => match rng.below(8) {
+                0..4 if self.world.scenario.workload.users && client == 0 => self.manage_users(rng),
+                2..6 if self.world.scenario.workload.user_limits => self.call_as_limited_user(client, rng),
+                0 | 1 | 6 => self.call_unusual(client, rng),
+                _ => self.call_console(client, rng),
             },
         }
     }
 
-    /// Spreads the actions over the run. A third of them begin right after the previous action, so that calls overlap.
+    /// Schedules the client's `number`-th action of one kind, so that the actions are spread over the run. A third of
+    /// them begin right after the previous action, so that calls overlap.
     fn schedule_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
         let workload = self.world.scenario.workload.etcd;
         let total = match activity {
@@ -353,10 +354,14 @@ impl Driver<'_> {
         };
         let actions_per_client = total.div_ceil(self.state().clients.len() as u32);
         if number <= actions_per_client {
-            let (bursts, burst) = self.world.scenario.workload.bursts(self.world.scenario.run);
-            let mean = burst.0 * bursts / u64::from(actions_per_client);
+            let (burst_count, burst_length) = self.world.scenario.workload.bursts(self.world.scenario.run);
+            let mean_pause = burst_length.0 * burst_count / u64::from(actions_per_client);
             let rng_key = [u64::from(client), activity as u64, u64::from(number)];
-            let pause = self.world.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
+            let pause = self
+                .world
+                .choose
+                .between(0, mean_pause * 9 / 2, Stream::Etcd, &rng_key)
+                .saturating_sub(mean_pause * 3 / 2);
             let at = self.world.scenario.workload.end_of_pause(self.world.now(), Nanos(pause));
             self.world.schedule_step(at, EtcdStep::Action { client, activity, number });
         }

@@ -28,7 +28,7 @@ use iosdb_sim::{
     },
 };
 
-/// The timeout of an operation of a load or of the liveness phase. It exceeds the gateway's own timeout.
+/// The timeout of an operation that is part of a load or of the liveness phase. It exceeds the gateway's own timeout.
 const LONG_TIMEOUT: Nanos = Nanos::secs(8);
 
 /// The `user-agent` header for the operation at this position in the history. The gateway passes the header on to the
@@ -37,6 +37,7 @@ pub(super) fn agent_of_position(position: usize) -> String {
     format!("operation/{position}")
 }
 
+/// The inverse of [`agent_of_position`].
 pub(super) fn position_of_agent(agent: &str) -> Option<usize> {
     agent.strip_prefix("operation/")?.parse().ok()
 }
@@ -45,14 +46,14 @@ fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
     requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-/// The etcd request for a verb (one command of an operation); `None` if etcd has no such request.
-fn request_of(verb: &StoreCommand, serializable: bool) -> Option<Request> {
+/// The etcd request for one command of an operation, or `None` if etcd has no such request.
+fn request_of(command: &StoreCommand, serializable: bool) -> Option<Request> {
     let get = |key: &Data| RangeRequest { key: key.0.clone(), serializable, ..Default::default() };
     let put = |key: &Data, value: &Data| {
         Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
     };
-    Some(match verb {
-        _ if verb.key().is_some_and(|key| key.0.is_empty()) => return None,
+    Some(match command {
+        _ if command.key().is_some_and(|key| key.0.is_empty()) => return None,
         StoreCommand::Get { key } => Request::RequestRange(get(key)),
         StoreCommand::Exists { key } => Request::RequestRange(RangeRequest { keys_only: true, ..get(key) }),
         StoreCommand::Count => {
@@ -70,8 +71,9 @@ fn request_of(verb: &StoreCommand, serializable: bool) -> Option<Request> {
             Request::RequestDeleteRange(DeleteRangeRequest { key: key.0.clone(), ..Default::default() })
         }
         StoreCommand::Cas { key, expected, value } => {
-            let operand =
-                expected.as_ref().map_or(TargetUnion::CreateRevision(0), |it| TargetUnion::Value(it.0.clone()));
+            let operand = expected
+                .as_ref()
+                .map_or(TargetUnion::CreateRevision(0), |expected| TargetUnion::Value(expected.0.clone()));
             Request::RequestTxn(TxnRequest {
                 compare: vec![equals(key.0.clone(), operand)],
                 success: branch([put(key, value)]),
@@ -82,16 +84,16 @@ fn request_of(verb: &StoreCommand, serializable: bool) -> Option<Request> {
     })
 }
 
-/// The answer that the history records for this etcd response; `None` if the response has the wrong type.
-/// The history stores each revision as a [`change_count`], and `revision` is already in that form.
-fn response_of(verb: &StoreCommand, revision: u64, response: &Response) -> Option<CommandReply> {
+/// The reply that the history records for this etcd response, or `None` if the response has the wrong type. The history
+/// stores each revision as a [`change_count`], and `revision` is already in that form.
+fn command_reply_of(command: &StoreCommand, revision: u64, response: &Response) -> Option<CommandReply> {
     let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
         let version = entry.version.cast_unsigned();
         Some(Metadata { created: changes_at(entry.create_revision), modified: changes_at(entry.mod_revision), version })
     };
     let modified = |entries: &[KeyValue]| entries.first().map(|entry| changes_at(entry.mod_revision));
-    Some(match (verb, response) {
+    Some(match (command, response) {
         (StoreCommand::Get { .. }, Response::ResponseRange(range)) => {
             range.kvs.first().map_or(CommandReply::Missing, |entry| CommandReply::Value {
                 value: Data(entry.value.clone()),
@@ -126,11 +128,11 @@ fn outcome_of(commands: &[StoreCommand], revision: i64, response: &Response) -> 
         }
         _ => vec![response],
     };
-    let answer = |(verb, response)| {
-        response_of(verb, revision, response)
+    let to_reply = |(command, response)| {
+        command_reply_of(command, revision, response)
             .unwrap_or_else(|| CommandReply::Error("a response of the wrong type".into()))
     };
-    Outcome::Done { revision: Some(revision), answers: commands.iter().zip(responses).map(answer).collect() }
+    Outcome::Done { revision: Some(revision), answers: commands.iter().zip(responses).map(to_reply).collect() }
 }
 
 impl Driver<'_> {
@@ -154,27 +156,32 @@ impl Driver<'_> {
             Some(requests) => Request::RequestTxn(TxnRequest { success: branch(requests), ..Default::default() }),
         };
         let method = |path| Method { timeout, position: Some(position), ..Method::unary(path) };
-        self.call_kv_method(client, request, method, move |driver, reply| driver.end_etcd_operation(position, reply));
+        self.call_kv_method(client, request, method, move |driver, reply| {
+            driver.complete_etcd_operation(position, reply)
+        });
         true
     }
 
-    fn end_etcd_operation(&mut self, position: usize, reply: Result<(i64, Response), Failure>) {
+    /// Records the outcome of the operation at this position in the history.
+    fn complete_etcd_operation(&mut self, position: usize, reply: Result<(i64, Response), Failure>) {
         let OperationRecord { client, number, origin, .. } = self.world.records[position];
         self.world.clients[usize::from(client)].pending.retain(|other| *other != position);
         let is_denied = reply.as_ref().is_err_and(Failure::is_denial);
-        let (counter, outcome, why) = match reply {
+        let (counter, outcome, reason) = match reply {
             Ok((revision, response)) => {
                 let outcome = outcome_of(&self.world.history.operations()[position].request, revision, &response);
                 (Counter::Replied, self.world.change_log.without_other_workloads(outcome), None)
             }
-            Err(Failure::Rejected(_, why) | Failure::Error(_, why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
-            Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
+            Err(Failure::Rejected(_, message) | Failure::Error(_, message)) => {
+                (Counter::NotDone, Outcome::NotDone, Some(message))
+            }
+            Err(Failure::Unknown(_, message)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(message)),
         };
         self.world.outcome.counters.count(counter);
         self.world.emit(Kind::WaitEnded { position, is_done: counter == Counter::Replied });
         let needs_no_retry = counter == Counter::Replied || is_denied;
         if self.world.is_traced() {
-            self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
+            self.world.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why: reason });
         }
         self.world.history.end(self.world.now().0, position, outcome);
         self.world.after_operation(client, number, origin, needs_no_retry);

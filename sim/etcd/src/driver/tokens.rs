@@ -1,8 +1,9 @@
 //! Performs the logins of etcd clients, if the simulated run has user accounts.
 //!
-//! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted rights.
-//! A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The tenant then uses
-//! the new token at every member. The requests that a gateway passes to its node are checked like native requests.
+//! The first client has the certificate of `root`. Every other client is a *tenant*: a client with restricted
+//! permissions. A tenant logs in whenever a call is denied for lack of a valid token, as etcd's Go client does. The
+//! tenant then uses the new token at every member. The requests that a gateway passes to its node are checked like
+//! native requests.
 
 use super::{Driver, calls::Method};
 use crate::oracles::{Query, tokens::index_of_token};
@@ -22,12 +23,14 @@ impl Driver<'_> {
     /// Tells a gateway who is at the other end of a new connection.
     pub(super) fn identify_etcd_connection(&mut self, node: NodeId, connection: ConnectionId, client: u8) {
         if self.world.scenario.workload.users {
-            let caller = if client == 0 { callers::certified(client) } else { callers::anonymous_caller(client) };
+            let caller =
+                if client == 0 { callers::certified_caller(client) } else { callers::anonymous_caller(client) };
             self.gateway(node).set_caller(connection, caller);
             self.gateway(node).set_confidential(connection);
         }
     }
 
+    /// Runs the gateway's pending password jobs. In the simulator, the hash of a password is the password itself.
     pub(super) fn verify_passwords(&mut self, node: NodeId, now: Time) {
         while let Some(job) = self.gateway(node).take_password_job() {
             let hash = match job {
@@ -41,7 +44,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Makes a tenant log in, after a call was refused for lack of a valid token.
+    /// Makes a tenant log in, after a call was rejected for lack of a valid token.
     pub(super) fn renew_token(&mut self, client: u8) {
         if self.world.is_tenant(client)
             && self.world.phase == Phase::Safety

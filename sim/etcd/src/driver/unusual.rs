@@ -7,7 +7,7 @@
 use super::{
     Driver,
     calls::{Method, Timeout},
-    json::FOREIGN_PAGES,
+    json::CROSS_ORIGIN_HEADERS,
     kv::KEY_COUNT,
     watches::WATCH,
 };
@@ -28,17 +28,17 @@ const UNKNOWN_VARIANT: i32 = 9;
 type ExpectedRejection = Option<Reason>;
 
 /// Mutates one part of a valid request. Returns the expected error, if the request is now invalid.
-pub(super) fn make_unusual(request: &mut Request, random: &mut Random) -> ExpectedRejection {
+pub(super) fn make_unusual(request: &mut Request, rng: &mut Random) -> ExpectedRejection {
     match request {
-        Request::RequestRange(range) => mutate_range(range, random),
-        Request::RequestTxn(transaction) => mutate_transaction(transaction, random),
+        Request::RequestRange(range) => mutate_range(range, rng),
+        Request::RequestTxn(transaction) => mutate_transaction(transaction, rng),
         Request::RequestDeleteRange(delete) => clear(&mut delete.key),
-        Request::RequestPut(put) if random.one_in(3) => {
+        Request::RequestPut(put) if rng.one_in(3) => {
             put.ignore_value = true;
             put.value = "v".into();
             Some(Reason::ValueProvided)
         }
-        Request::RequestPut(put) if random.one_in(2) => {
+        Request::RequestPut(put) if rng.one_in(2) => {
             put.ignore_lease = true;
             put.lease = 1;
             Some(Reason::LeaseProvided)
@@ -52,8 +52,8 @@ fn clear(key: &mut Bytes) -> ExpectedRejection {
     Some(Reason::EmptyKey)
 }
 
-fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> ExpectedRejection {
-    match random.below(10) {
+fn mutate_range(range: &mut RangeRequest, rng: &mut Random) -> ExpectedRejection {
+    match rng.below(10) {
         0 => return clear(&mut range.key),
         1 => {
             range.sort_target = UNKNOWN_VARIANT;
@@ -63,19 +63,19 @@ fn mutate_range(range: &mut RangeRequest, random: &mut Random) -> ExpectedReject
         3 => range.limit = -1,
         4 => {
             range.min_mod_revision = -1;
-            range.max_create_revision = -(random.below(2) as i64);
+            range.max_create_revision = -(rng.below(2) as i64);
         }
-        5..7 => range.revision = -1 - random.below(2) as i64,
+        5..7 => range.revision = -1 - rng.below(2) as i64,
         _ => {
             range.sort_order = 0;
-            range.sort_target = 1 + random.below(4) as i32;
+            range.sort_target = 1 + rng.below(4) as i32;
         }
     }
     None
 }
 
-fn mutate_compare(compare: &mut Compare, random: &mut Random) -> ExpectedRejection {
-    match (random.below(6), &mut compare.target_union) {
+fn mutate_compare(compare: &mut Compare, rng: &mut Random) -> ExpectedRejection {
+    match (rng.below(6), &mut compare.target_union) {
         (0, _) => return clear(&mut compare.key),
         (1, _) => compare.target = UNKNOWN_VARIANT,
         (2 | 3, Some(TargetUnion::Version(number) | TargetUnion::ModRevision(number) | TargetUnion::Lease(number))) => {
@@ -86,27 +86,27 @@ fn mutate_compare(compare: &mut Compare, random: &mut Random) -> ExpectedRejecti
     None
 }
 
-fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> ExpectedRejection {
+fn mutate_transaction(transaction: &mut TxnRequest, rng: &mut Random) -> ExpectedRejection {
     let TxnRequest { compare, success, failure } = transaction;
-    if !compare.is_empty() && random.one_in(2) {
-        let position = random.below(compare.len() as u64) as usize;
-        return mutate_compare(&mut compare[position], random);
+    if !compare.is_empty() && rng.one_in(2) {
+        let position = rng.below(compare.len() as u64) as usize;
+        return mutate_compare(&mut compare[position], rng);
     }
-    let branch = if random.one_in(4) { failure } else { success };
+    let branch = if rng.one_in(4) { failure } else { success };
     if branch.is_empty() {
         branch.push(RequestOp { request: None });
         return Some(Reason::KeyNotFound);
     }
-    let position = random.below(branch.len() as u64) as usize;
+    let position = rng.below(branch.len() as u64) as usize;
     let copy = branch[position].clone();
     let request = branch[position].request.as_mut()?;
-    let second_write = match (&*request, random.below(5)) {
+    let second_write = match (&*request, rng.below(5)) {
         (Request::RequestPut(put), 0) => Request::RequestPut(put.clone()),
         (Request::RequestPut(put), 1) => {
             Request::RequestDeleteRange(DeleteRangeRequest { key: put.key.clone(), ..Default::default() })
         }
         (Request::RequestPut(_), 2) => Request::RequestTxn(TxnRequest { failure: vec![copy], ..Default::default() }),
-        _ => return make_unusual(request, random),
+        _ => return make_unusual(request, rng),
     };
     branch.push(RequestOp { request: Some(second_write) });
     Some(Reason::DuplicateKey)
@@ -122,11 +122,13 @@ fn transaction_of(requests: impl IntoIterator<Item = Request>) -> Request {
 }
 
 impl Driver<'_> {
-    pub(super) fn call_unusual(&mut self, client: u8, random: &mut Random) {
-        let number = random.below(KEY_COUNT);
+    /// Sends an invalid watch, a request from a foreign web page, an oversized transaction, or a transaction whose put
+    /// may overlap its deletions.
+    pub(super) fn call_unusual(&mut self, client: u8, rng: &mut Random) {
+        let number = rng.below(KEY_COUNT);
         let value = self.etcd_client(client).unique_value(client);
         let put = Request::RequestPut(PutRequest { key: key(number), value, ..Default::default() });
-        let ranges = [0; 2].map(|_| random.below(KEY_COUNT)).map(|first| first..first + random.below(3));
+        let ranges = [0; 2].map(|_| rng.below(KEY_COUNT)).map(|first| first..first + rng.below(3));
         let deletions = ranges.iter().map(|range| {
             Request::RequestDeleteRange(DeleteRangeRequest {
                 key: key(range.start),
@@ -134,14 +136,14 @@ impl Driver<'_> {
                 prev_kv: false,
             })
         });
-        match random.below(8) {
-            0 => self.call_invalid_watch(client, random),
+        match rng.below(8) {
+            0 => self.call_invalid_watch(client, rng),
             1 => {
-                let headers = *random.pick(&FOREIGN_PAGES);
+                let headers = *rng.pick(&CROSS_ORIGIN_HEADERS);
                 let method = |path| Method { headers, is_json: true, ..Method::unary(path) };
                 self.send_kv(client, &put, method, Query::Invalid(Reason::Browser), |_, _| {});
             }
-            2 if random.one_in(4) => {
+            2 if rng.one_in(4) => {
                 let read = Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() });
                 self.send_kv(
                     client,
@@ -164,9 +166,9 @@ impl Driver<'_> {
         }
     }
 
-    /// Asks for a watch from a negative revision, or of an empty range.
-    fn call_invalid_watch(&mut self, client: u8, random: &mut Random) {
-        let (start_revision, end) = *random.pick(&[(-1, 2), (0, 1), (0, 0)]);
+    /// Requests a watch that starts at a negative revision, or whose range is empty.
+    fn call_invalid_watch(&mut self, client: u8, rng: &mut Random) {
+        let (start_revision, end) = *rng.pick(&[(-1, 2), (0, 1), (0, 0)]);
         let create = WatchCreateRequest { key: key(1), range_end: key(end), start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let method = Method { timeout: Timeout::After(Nanos::millis(200)), ..Method::unary(WATCH) };
@@ -174,8 +176,8 @@ impl Driver<'_> {
     }
 
     /// Sends an invalid request to a service other than `KV`.
-    pub(super) fn call_invalid(&mut self, client: u8, random: &mut Random) {
-        if random.one_in(4) {
+    pub(super) fn call_invalid(&mut self, client: u8, rng: &mut Random) {
+        if rng.one_in(4) {
             let method = Method::unary("/etcdserverpb.Lease/LeaseGrant");
             let ttl = 9_000_000_001;
             return self.call::<()>(
@@ -185,7 +187,7 @@ impl Driver<'_> {
                 Query::Invalid(Reason::TtlTooLarge),
             );
         }
-        let (url, reason) = *random.pick(&[
+        let (url, reason) = *rng.pick(&[
             ("host:1", Reason::InvalidUrls),
             ("http://host", Reason::InvalidUrls),
             ("http://0.0.0.0:1", Reason::UnspecifiedHost),

@@ -1,4 +1,5 @@
-//! The watch stream of an etcd client. The list of its watches, and how far each has got, is that of the oracle.
+//! The watch stream of an etcd client. The client keeps no list of its own: it reads its watches, and the revision that
+//! each has reached, from the oracle.
 
 use super::{
     Driver,
@@ -19,16 +20,16 @@ const RESUME_DELAY: Nanos = Nanos::millis(50);
 
 impl Driver<'_> {
     /// Creates or cancels a watch, requests a progress notification, or closes the connection.
-    pub(super) fn use_watch_stream(&mut self, client: u8, random: &mut Random) {
+    pub(super) fn use_watch_stream(&mut self, client: u8, rng: &mut Random) {
         let watches = &self.state().check.streams[usize::from(client)].watches;
         let count = watches.len();
-        match random.below(8) {
+        match rng.below(8) {
             roll if count == 0 || roll < 3 && count < WATCHES_MAX => {
-                let request = self.random_watch(client, random);
+                let request = self.random_watch(client, rng);
                 self.create_watch(client, request);
             }
             0..4 => {
-                let watch = &watches[random.below(count as u64) as usize];
+                let watch = &watches[rng.below(count as u64) as usize];
                 if let Some(watch_id) = watch.id.filter(|_| !watch.is_canceled) {
                     self.report(EtcdEvent::WatchCancelled { client, id: watch_id });
                     self.send_watch_request(client, RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
@@ -39,25 +40,25 @@ impl Driver<'_> {
         }
     }
 
-    fn random_watch(&mut self, client: u8, random: &mut Random) -> WatchCreateRequest {
-        let mut generator = self.request_generator(client, random);
+    fn random_watch(&mut self, client: u8, rng: &mut Random) -> WatchCreateRequest {
+        let mut generator = self.request_generator(client, rng);
         let (key, range_end) = generator.keys();
-        let start_revision = match generator.random.below(8) {
+        let start_revision = match generator.rng.below(8) {
             0..3 => 0,
             3 => 1,
-            4 => generator.executed + 1 + generator.random.below(6) as i64,
+            4 => generator.executed + 1 + generator.rng.below(6) as i64,
             _ => generator.revision(),
         };
         WatchCreateRequest {
             key,
             range_end,
             start_revision,
-            progress_notify: random.one_in(2),
-            filters: (0..2).filter(|_| random.one_in(8)).collect(),
-            prev_kv: random.one_in(2),
+            progress_notify: rng.one_in(2),
+            filters: (0..2).filter(|_| rng.one_in(8)).collect(),
+            prev_kv: rng.one_in(2),
             // An explicit id is far above the automatic ones.
-            watch_id: if random.one_in(4) { (1 << 20) + random.below(1 << 60) as i64 } else { 0 },
-            fragment: random.one_in(2),
+            watch_id: if rng.one_in(4) { (1 << 20) + rng.below(1 << 60) as i64 } else { 0 },
+            fragment: rng.one_in(2),
         }
     }
 
@@ -73,7 +74,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Does nothing while the client has no stream.
+    /// Sends a request on the client's watch stream. Does nothing while the client has no stream.
     fn send_watch_request(&mut self, client: u8, request: RequestUnion) {
         if let Some(stream) = self.etcd_client(client).stream(WATCH) {
             stream.send(&WatchRequest { request_union: Some(request.clone()) });

@@ -1,8 +1,9 @@
-//! The replies of the method `Maintenance/Alarm`. The oracle `model` checks which writes are
-//! refused while an alarm is active.
+//! Checks the replies of the method `Maintenance/Alarm`. The oracle `model` checks which writes are rejected while an
+//! alarm is active.
 //!
-//! Each activation uses a member id that was never used before, so such an alarm never becomes active again after its
-//! deactivation. Random requests clear these alarms too, and raise a few of their own again and again.
+//! Each activation by an etcd client uses a member id that was never used before, so such an alarm never becomes active
+//! again after its deactivation. The random requests of native clients clear these alarms too. They also repeatedly
+//! raise alarms of their own, for the member ids below `ALARM_MEMBERS`.
 
 use super::{Context, EtcdCheck, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
 use iosdb_core::message::{Alarm, AlarmKind};
@@ -17,7 +18,7 @@ pub fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
     AlarmMember { member_id: member, alarm: kind.into() }
 }
 
-/// A call is refused only for an alarm that was active during the call, even if its member lags.
+/// Checks that a call is rejected only because of an alarm that was active during the call, even if its member lags.
 pub fn check_corrupt_alarm_was_active(event: &Event<'_>, context: &Context) -> Verdict {
     let states = event.model().states_during((context.executed_index, event.model().last_index()));
     let was_active = states.flat_map(|state| &state.alarms).any(|alarm| alarm.kind == AlarmKind::Corrupt);
@@ -51,9 +52,9 @@ impl EtcdCheck {
         Ok(())
     }
 
-    /// The member executes a write before it answers, which brings its state up to date. So the list
-    /// must contain each alarm that is active throughout the call. The exception is a member with a full disk: it
-    /// skips that write, and reports `NOSPACE` for itself.
+    /// Checks a list of alarms. The member executes a write before it replies, which brings its state up to date. So
+    /// the list must contain each alarm that is active throughout the call. The exception is a member with a full disk:
+    /// it skips that write, and reports `NOSPACE` for itself.
     pub(super) fn check_alarm_list(
         &mut self,
         event: &Event<'_>,
@@ -65,8 +66,9 @@ impl EtcdCheck {
         let AlarmResponse { header, alarms } = or_check_failure!(reply);
         let is_listed = |alarm: &Alarm| alarms.contains(&message_of(*alarm));
         let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
-        let is_complete =
-            active_before.iter().all(|it| is_listed(it) || self.alarm_during(event, context, *it).contains(&false));
+        let is_complete = active_before
+            .iter()
+            .all(|alarm| is_listed(alarm) || self.alarm_during(event, context, *alarm).contains(&false));
         ensure!(is_complete || may_be_full, "an active alarm is missing from {}", cited(&alarms));
         revision_of(header).map(drop)
     }

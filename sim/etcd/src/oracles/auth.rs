@@ -10,14 +10,16 @@ use iosdb_store::{
     auth::{Allow, AuthError, AuthReply, AuthRequest, Permission},
 };
 
-/// In the order of their numbers in etcd.
-pub const ALLOWS: [Allow; 3] = [Allow::Read, Allow::Write, Allow::ReadWrite];
+/// The permission types, indexed by their numbers in etcd's protocol.
+pub const PERMISSION_TYPES: [Allow; 3] = [Allow::Read, Allow::Write, Allow::ReadWrite];
 
+/// Decodes an encoded list that holds one request about users or roles.
 pub fn request_of(encoded: &[u8]) -> AuthRequest<'_> {
     let Some(Operation::Auth(request)) = List::new(encoded).items().next() else { unreachable!("it was encoded here") };
     request
 }
 
+/// The message that an etcd client receives for an error.
 fn etcd_text(error: AuthError) -> String {
     let text = match error {
         AuthError::NoRootUser => "root user does not exist",
@@ -35,21 +37,24 @@ fn etcd_text(error: AuthError) -> String {
 }
 
 fn permissions(reply: pb::AuthRoleGetResponse) -> AuthReply {
-    let convert = |it: authpb::Permission| Permission {
-        key: it.key.into(),
-        end: it.range_end.into(),
-        allow: ALLOWS[it.perm_type as usize],
+    let convert = |permission: authpb::Permission| Permission {
+        key: permission.key.into(),
+        end: permission.range_end.into(),
+        allow: PERMISSION_TYPES[permission.perm_type as usize],
     };
     AuthReply::Permissions(reply.perm.into_iter().map(convert).collect())
 }
 
-/// In some state during the call, the model must give this reply. The state that results must occur too.
+/// Checks the reply to a request about users or roles. In some state during the call, the model must give the same
+/// reply. The users and roles that the model ends up with must also occur in some state during the call.
 pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[u8], reply: &Reply<Bytes>) -> Verdict {
     let request = request_of(request);
     let reply = match request {
-        AuthRequest::ShowUser { .. } => decode(reply).map(|it: pb::AuthUserGetResponse| AuthReply::Names(it.roles)),
-        AuthRequest::Users => decode(reply).map(|it: pb::AuthUserListResponse| AuthReply::Names(it.users)),
-        AuthRequest::Roles => decode(reply).map(|it: pb::AuthRoleListResponse| AuthReply::Names(it.roles)),
+        AuthRequest::ShowUser { .. } => {
+            decode(reply).map(|response: pb::AuthUserGetResponse| AuthReply::Names(response.roles))
+        }
+        AuthRequest::Users => decode(reply).map(|response: pb::AuthUserListResponse| AuthReply::Names(response.users)),
+        AuthRequest::Roles => decode(reply).map(|response: pb::AuthRoleListResponse| AuthReply::Names(response.roles)),
         AuthRequest::ShowRole { .. } => decode(reply).map(permissions),
         _ => decode(reply).map(|()| AuthReply::Done),
     };
@@ -68,6 +73,7 @@ pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[
     Ok(())
 }
 
+/// Checks that a call with a wrong password succeeds only if authentication was disabled at some time during the call.
 pub(super) fn check_password(event: &Event<'_>, context: &Context, is_wrong: bool, reply: &Reply<Bytes>) -> Verdict {
     or_check_failure!(reply);
     let mut states = event.model().states_during((context.applied, Index(u64::MAX)));

@@ -16,7 +16,8 @@ use prost::Message;
 
 pub type Reply<R> = Result<R, Failure>;
 
-/// What a call asks for, as far as the check of its replies depends on that. Numbers are revisions or lease ids.
+/// What a call requests, in as much detail as the oracle needs to check its replies. Numbers are revisions or lease
+/// ids.
 #[derive(Clone)]
 pub enum Query {
     Kv(Request),
@@ -52,11 +53,11 @@ pub enum Query {
     MoveLeader,
     /// An encoded request about users and roles.
     Manage(Bytes),
-    /// A call of another user than the client's own.
+    /// A call that sends a password in its headers, as a user other than the client's own.
     WithPassword {
         is_wrong: bool,
     },
-    /// A method that stands for one encoded operation of the store.
+    /// A method that the gateway translates into one read operation of the store. `operation` is its encoding.
     Read {
         operation: Vec<u8>,
         rows_max: u32,
@@ -71,7 +72,7 @@ pub enum Query {
     Other,
 }
 
-/// The result of a check: the text of the violation, if there is one.
+/// The result of a check. The error describes the violation.
 pub type Verdict = Result<(), String>;
 
 /// Why a call has no reply.
@@ -79,7 +80,7 @@ pub type Verdict = Result<(), String>;
 pub enum Failure {
     /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
     Rejected(Reason, String),
-    /// The call has timed out or lost its connection, or its stream has ended.
+    /// The call has timed out or lost its connection, or its stream has closed. The call may have been executed.
     Unknown(Reason, String),
     /// An error specific to the request. The error is a violation unless the call's check can explain it.
     Error(Reason, String),
@@ -94,11 +95,11 @@ impl Failure {
         }
     }
 
-    pub fn call_ended() -> Self {
+    pub fn call_closed() -> Self {
         Self::Unknown(Reason::CallClosed, "the call has ended".into())
     }
 
-    pub fn is_end_of_call(&self) -> bool {
+    pub fn is_call_closed(&self) -> bool {
         matches!(self, Self::Unknown(Reason::CallClosed, _))
     }
 
@@ -106,7 +107,7 @@ impl Failure {
         matches!(self, Self::Rejected(reason, _) if reason.is_denial())
     }
 
-    /// Accepts `Refused` and `Unknown`, which can happen to any call.
+    /// Accepts `Rejected` and `Unknown`, which can happen to any call. An `Error` is a violation.
     pub fn check(&self) -> Verdict {
         match self {
             Self::Error(_, text) => Err(format!("the error {text:?} has no cause")),
@@ -128,7 +129,7 @@ pub struct Context {
     pub id: u32,
     /// The oracle that a wrong reply violates.
     pub oracle: Oracle,
-    /// Whether the client has restricted rights.
+    /// Whether the client has restricted permissions.
     pub is_tenant: bool,
     pub node: NodeId,
     pub path: &'static str,

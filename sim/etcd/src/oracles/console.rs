@@ -1,4 +1,4 @@
-//! Checks the services that Ios adds to etcd's, which the web console uses.
+//! Checks the replies of the services that Ios offers in addition to etcd's. The web console uses these services.
 
 use super::{
     Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
@@ -11,7 +11,7 @@ use iosdb_sim::internals::oracles::{Event, callers};
 use iosdb_store::{OperationReply, locks::lock_request_of, undo::Action};
 use std::collections::BTreeSet;
 
-/// Takes back the revisions from `first` to `last`. A `last` of 0 stands for the current revision.
+/// A request to undo the revisions from `first` to `last`. A `last` of 0 stands for the current revision.
 #[derive(Clone, Copy)]
 pub struct Undo {
     pub prefix: &'static str,
@@ -24,7 +24,7 @@ fn check_failure(event: &Event<'_>, failure: &Failure) -> Verdict {
     if failure.is(Reason::ReplyTooLong) && limits_replies(event.scenario) { Ok(()) } else { failure.check() }
 }
 
-/// The reply must agree with the model's in some state during the call.
+/// Checks that the reply to a read agrees with the model's reply in some state during the call.
 pub(super) fn check_read(
     event: &Event<'_>,
     context: &Context,
@@ -45,18 +45,27 @@ pub(super) fn check_read(
     Ok(())
 }
 
+/// Whether `reply` is the protobuf form of the store's reply `expected`.
 fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) -> Reply<bool> {
     Ok(match expected {
         OperationReply::Number(revision) => decode::<pb::RevisionResponse>(reply)?.revision.cast_signed() == *revision,
         OperationReply::Changes(page) => {
             let reply: pb::HistoryResponse = decode(reply)?;
-            let found = reply.changes.iter().map(|it| {
-                let user = it.author.as_ref().filter(|author| author.verified).map(|author| &author.user[..]);
-                (it.revision, &it.key[..], &it.value[..], &it.prev_value[..], it.deleted, it.time_ms as u64, user)
+            let actual = reply.changes.iter().map(|change| {
+                let user = change.author.as_ref().filter(|author| author.verified).map(|author| &author.user[..]);
+                (
+                    change.revision,
+                    &change.key[..],
+                    &change.value[..],
+                    &change.prev_value[..],
+                    change.deleted,
+                    change.time_ms as u64,
+                    user,
+                )
             });
             let expected = page.changes.items().map(|iosdb_store::TimestampedEvent { event, timestamp, .. }| {
                 let pair = event.pair;
-                let previous = event.previous.map_or(&[][..], |it| it.value);
+                let previous = event.previous.map_or(&[][..], |previous| previous.value);
                 (
                     event.revision.0,
                     pair.key,
@@ -67,20 +76,21 @@ fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) ->
                     timestamp.author.user(),
                 )
             });
-            found.eq(expected)
+            actual.eq(expected)
                 && (reply.more.then_some(reply.cursor), reply.oldest_revision) == (page.cursor, page.oldest.0)
         }
         OperationReply::Sizes(page) => {
             let reply: pb::SizesResponse = decode(reply)?;
-            let found = reply.rows.iter().map(|it| (&it.key[..], it.is_prefix, it.count, it.bytes));
-            found.eq(page.rows.items().map(|it| (it.name, it.is_prefix, it.count, it.bytes)))
+            let actual = reply.rows.iter().map(|row| (&row.key[..], row.is_prefix, row.count, row.bytes));
+            actual.eq(page.rows.items().map(|row| (row.name, row.is_prefix, row.count, row.bytes)))
                 && reply.more.then_some(&reply.cursor[..]) == page.cursor
         }
         OperationReply::LeasePage(page) => {
             let reply: pb::LeasesResponse = decode(reply)?;
-            let mut rows = page.rows.items().map(|it| [it.lease.0, it.ttl.0 / 1_000_000, it.key_count]);
-            let found = reply.leases.iter().map(|it| [it.id, it.ttl_ms, it.key_count].map(i64::cast_unsigned));
-            let has_rows = found.eq(rows.by_ref().take(rows_max as usize));
+            let mut rows = page.rows.items().map(|row| [row.lease.0, row.ttl.0 / 1_000_000, row.key_count]);
+            let actual =
+                reply.leases.iter().map(|lease| [lease.id, lease.ttl_ms, lease.key_count].map(i64::cast_unsigned));
+            let has_rows = actual.eq(rows.by_ref().take(rows_max as usize));
             let next = rows.next().map(|[id, ..]| id).or(page.next.map(|next| next.lease.0));
             has_rows && reply.more.then_some(reply.cursor.cast_unsigned()) == next
         }
@@ -88,7 +98,7 @@ fn agrees(reply: &Reply<Bytes>, expected: &OperationReply<'_>, rows_max: u32) ->
     })
 }
 
-/// There is no user while authentication is off.
+/// Checks that `WhoAmI` names the caller and the member. The user is empty while authentication is disabled.
 pub(super) fn check_identity(context: &Context, reply: Reply<pb::WhoAmIResponse>) -> Verdict {
     let pb::WhoAmIResponse { user, by_certificate, member, .. } = or_check_failure!(reply);
     let is_caller = user == callers::user_of(context.client) && by_certificate == context.token.is_none();
@@ -97,7 +107,9 @@ pub(super) fn check_identity(context: &Context, reply: Reply<pb::WhoAmIResponse>
 }
 
 impl EtcdCheck {
-    /// The list is read in pages. So it has all who took part throughout the call, and only those who did at some time.
+    /// Checks a list of locks. The gateway reads the list in pages, so it need not match any single revision. It must
+    /// contain every holder or waiter that existed throughout the call, and only those that existed at some time during
+    /// the call.
     pub(super) fn check_lock_list(
         &self,
         event: &Event<'_>,
@@ -110,26 +122,30 @@ impl EtcdCheck {
         };
         let mut listed = BTreeSet::new();
         for lock in &locks {
-            let queue = Vec::from_iter(lock.holders.iter().chain(&lock.waiters).map(|it| (it.token, &it.key)));
+            let queue = Vec::from_iter(
+                lock.holders.iter().chain(&lock.waiters).map(|contender| (contender.token, &contender.key)),
+            );
             let has_holders = lock.holders.len() == queue.len().min(lock.permits as usize);
             ensure!(queue.is_sorted() && has_holders, "a queue is listed as {}", cited(lock));
             listed.extend(queue);
         }
-        let at = |revision| -> BTreeSet<_> {
+        let requests_at = |revision| -> BTreeSet<_> {
             let entries = self.revisions.entries(b"\0", b"\0", revision);
-            let claims =
-                entries.filter(|it| it.lease != 0 && lock_request_of(&it.key, LeaseId(it.lease as u64)).is_some());
-            claims.map(|it| (it.create_revision, &it.key)).collect()
+            let requests = entries
+                .filter(|entry| entry.lease != 0 && lock_request_of(&entry.key, LeaseId(entry.lease as u64)).is_some());
+            requests.map(|entry| (entry.create_revision, &entry.key)).collect()
         };
-        let is_complete =
-            at(context.executed).intersection(&at(executed_revision(event))).all(|it| listed.contains(it));
-        let is_true = listed.iter().all(|it| at(it.0.max(context.executed)).contains(it));
-        ensure!(is_complete && is_true, "the locks are listed as {}", cited(&locks));
+        let is_complete = requests_at(context.executed)
+            .intersection(&requests_at(executed_revision(event)))
+            .all(|request| listed.contains(request));
+        let has_only_real_requests =
+            listed.iter().all(|request| requests_at(request.0.max(context.executed)).contains(request));
+        ensure!(is_complete && has_only_real_requests, "the locks are listed as {}", cited(&locks));
         Ok(())
     }
 
-    /// Each key that the undone revisions have changed gets its earlier value during the call, unless a step says why
-    /// not.
+    /// Checks an undo. Each key that the undone revisions have changed must have its earlier value at some time during
+    /// the call, unless the call is a dry run or the reply gives a reason for leaving the key alone.
     pub(super) fn check_undo(
         &self,
         event: &Event<'_>,
@@ -152,13 +168,15 @@ impl EtcdCheck {
         let counts = [Action::Restore, Action::Delete, Action::Conflict].map(count);
         let is_in_scope = reply.steps.iter().all(|step| changed.contains(&step.key));
         ensure!(is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts], "it gives {}", cited(reply));
-        let later = revisions.events(context.executed, i64::MAX).iter().map(|it| entry_of(it).mod_revision);
+        let later_revisions =
+            revisions.events(context.executed, i64::MAX).iter().map(|event| entry_of(event).mod_revision);
         for key in changed {
             let value_at = |revision| revisions.entries(key, b"", revision).next().map(|entry| &entry.value);
-            let is_restored = later.clone().chain([context.executed]).any(|at| value_at(at) == value_at(first - 1));
-            let is_left = reply.steps.iter().any(|step| step.key == key && (is_dry_run || !step.why.is_empty()));
+            let is_restored =
+                later_revisions.clone().chain([context.executed]).any(|at| value_at(at) == value_at(first - 1));
+            let is_skipped = reply.steps.iter().any(|step| step.key == key && (is_dry_run || !step.why.is_empty()));
             ensure!(
-                is_restored || is_left,
+                is_restored || is_skipped,
                 "{} is not as before revision {first}, after {}",
                 cited(&key),
                 cited(reply)

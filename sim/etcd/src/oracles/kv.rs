@@ -1,4 +1,4 @@
-//! The replies of the service `KV`.
+//! Checks the replies of etcd's `KV` service.
 //!
 //! Three rules together amount to linearizability. For a reply with revision R:
 //! - If the reply reports a change, it must match the model's reply in the state at R - 1. The store's changes at R
@@ -81,7 +81,7 @@ impl EtcdCheck {
             }
             Err(failure) => self.check_kv_failure(event, context, request, &failure),
         };
-        verdict.map_err(|why| format!("{why}, for {}", cited(request)))
+        verdict.map_err(|violation| format!("{violation}, for {}", cited(request)))
     }
 
     /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last chunk may set fields other
@@ -183,11 +183,11 @@ impl EtcdCheck {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
         // A compaction does not make a read of the current revision fail. But such a read can get the error `COMPACTED`
         // if the member installs a snapshot, which replaces the member's history, or if the history overflows.
-        let has_installed = self.has_installed;
+        let has_installed_snapshot = self.has_installed_snapshot;
         let has_overflowed = failure.is(Reason::Compacted) && self.has_history_overflowed(event, oldest_allowed);
         let oldest_revision_read = |requested| match requested {
             1.. => requested,
-            _ if has_installed || has_overflowed => oldest_allowed,
+            _ if has_installed_snapshot || has_overflowed => oldest_allowed,
             _ => i64::MAX,
         };
         let is_too_large = matches!(failure, Failure::Rejected(Reason::TooLarge, _));
@@ -220,13 +220,13 @@ impl EtcdCheck {
                     return Ok(());
                 }
                 Request::RequestPut(put) if failure.is(Reason::LeaseNotFound) && put.lease != 0 => {
-                    return self.check_lease_ended(event, put.lease);
+                    return self.check_lease_gone(event, put.lease);
                 }
                 Request::RequestPut(put)
                     if failure.is(Reason::KeyNotFound) && (put.ignore_value || put.ignore_lease) =>
                 {
                     let is_missing = |at| self.revisions.entries(&put.key, b"", at).next().is_none();
-                    if self.revisions.distinct(context.executed, executed_revision(event)).any(is_missing) {
+                    if self.revisions.distinct_revisions(context.executed, executed_revision(event)).any(is_missing) {
                         return Ok(());
                     }
                 }

@@ -1,13 +1,15 @@
-//! The replies of the services `Lease`, `Lock` and `Election`.
+//! Checks the replies of etcd's `Lease`, `Lock` and `Election` services.
 //!
-//! A client gets a lease, and uses it to win a lock or a campaign, perhaps after failed calls. The checks are:
+//! A client obtains a lease, and uses it to acquire a lock or to win an election, perhaps after failed calls. The
+//! checks are:
 //! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
 //!   was sent. After an acknowledged revocation, the lease and its keys are gone.
 //! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest in the *queue*, which
 //!   consists of the keys of all contenders. The key must stay until the client releases it, or until the lease may
 //!   have expired. So no two clients hold a lock at once.
 //! - `Leader` and `Observe` report the oldest key at their revision, and only that key's creator can `Proclaim`.
-//! - In the liveness phase, which ends a run, nobody refreshes a lease. So every call that waits for a lock must end.
+//! - In the liveness phase, which is the last phase of a run, nobody refreshes a lease. So every call that waits for a
+//!   lock must complete.
 
 use super::{
     Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, ensure, executed_revision, limits_replies,
@@ -55,8 +57,8 @@ pub struct Lease {
     pub held_key: Option<LeaderKey>,
 }
 
-/// Locks and campaigns share one queue, as they may in etcd. Native lockers share it too, unless they use a
-/// semaphore, which etcd does not have.
+/// The name of the lock, which is also the name of the election. Locks and campaigns share one queue, as they may in
+/// etcd. Native clients that take locks share it too, unless they use a semaphore, which etcd does not have.
 pub fn queue_name(scenario: &Scenario) -> &'static str {
     let workload = &scenario.workload;
     if workload.shared_keys && !matches!(workload.claim, LockRequestKind::Semaphore(_)) {
@@ -75,7 +77,7 @@ impl EtcdCheck {
     }
 
     /// Checks a reply which says that a lease does not exist.
-    pub(super) fn check_lease_ended(&mut self, event: &Event<'_>, id: i64) -> Verdict {
+    pub(super) fn check_lease_gone(&mut self, event: &Event<'_>, id: i64) -> Verdict {
         ensure!(!self.must_exist(event, id), "lease {id} has ended before its TTL has passed");
         self.leases.entry(id).or_default().ended_at.get_or_insert(event.now);
         Ok(())
@@ -116,10 +118,10 @@ impl EtcdCheck {
         let LeaseKeepAliveResponse { id, ttl, .. } = or_check_failure!(reply);
         ensure!(requested == Some(id), "lease {id} is answered out of order");
         if ttl == 0 {
-            return self.check_lease_ended(event, id);
+            return self.check_lease_gone(event, id);
         }
         ensure!(ttl == TTL, "lease {id} is refreshed for {ttl} seconds");
-        // Log time shows a lost refresh at once, and also while clocks are wrong.
+        // The log time of the last refresh reveals a lost refresh immediately, and even while clocks are wrong.
         let model = event.model();
         let start = (context.executed_index, context.executed_index);
         let refreshed_at = model.model.state().refreshed_at(LeaseId(id.cast_unsigned()));
@@ -148,7 +150,7 @@ impl EtcdCheck {
             let keys = self.keys_of_lease(id, revision_of(reply.header)?);
             ensure!(keys.is_empty(), "the revoked lease {id} still has the keys {}", cited(&keys));
         }
-        self.check_lease_ended(event, id)
+        self.check_lease_gone(event, id)
     }
 
     pub(super) fn check_time_to_live(
@@ -162,7 +164,7 @@ impl EtcdCheck {
         let revision = revision_of(reply.header)?;
         context.check_fresh(revision)?;
         if reply.ttl == -1 {
-            return self.check_lease_ended(event, id);
+            return self.check_lease_gone(event, id);
         }
         reply.keys.sort();
         let has_valid_times = (0..=TTL).contains(&reply.ttl) && reply.granted_ttl == TTL;
@@ -261,13 +263,14 @@ impl EtcdCheck {
         Ok(leader)
     }
 
-    /// Whether a client has won with this key, and may still rely on it.
+    /// Whether a client has acquired the lock or won the election with this key, and may still rely on that.
     pub(super) fn is_held(&self, event: &Event<'_>, key: &[u8]) -> bool {
         let mut held_keys = self.leases.values().filter_map(|lease| lease.held_key.as_ref());
         held_keys.any(|held| held.key == key && self.must_exist(event, held.lease))
     }
 
-    /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have ended.
+    /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have expired or been
+    /// revoked.
     fn check_holders(&self, event: &Event<'_>) -> Verdict {
         let head = self.head_of_queue(event, executed_revision(event));
         for held_key in self.leases.values().filter_map(|lease| lease.held_key.as_ref()) {
@@ -291,7 +294,7 @@ impl EtcdCheck {
             return Ok(());
         }
         event.tally().coverage.insert(CoveragePoint::EtcdWaiterExpired);
-        self.check_lease_ended(event, lease)
+        self.check_lease_gone(event, lease)
     }
 
     /// Whether the key of `leader` exists at `revision` and still has its original create revision.
@@ -299,7 +302,7 @@ impl EtcdCheck {
         self.revisions.entries(&leader.key, b"", revision).any(|entry| entry.create_revision == leader.rev)
     }
 
-    /// The reply of `Unlock` has the same form as that of `Resign`.
+    /// Checks the reply of `Resign`, or that of `Unlock`, which has the same form.
     pub(super) fn check_release(
         &mut self,
         event: &Event<'_>,
@@ -329,7 +332,7 @@ impl EtcdCheck {
         }
         // The key of an expired lease remains until a later batch deletes it, as in seed 32 of `beyond`.
         if reply.as_ref().is_err_and(|failure| failure.is(Reason::LeaseNotFound)) {
-            return self.check_lease_ended(event, leader.lease);
+            return self.check_lease_gone(event, leader.lease);
         }
         let ProclaimResponse { header } = or_check_failure!(reply);
         let revision = revision_of(header)?;
@@ -363,7 +366,7 @@ impl EtcdCheck {
             Err(failure) if failure.is(Reason::NobodyElected) => {
                 let was_empty = self
                     .revisions
-                    .distinct(context.executed, executed_revision(event))
+                    .distinct_revisions(context.executed, executed_revision(event))
                     .any(|at| self.head_of_queue(event, at).is_none());
                 if was_empty { Ok(()) } else { failure.check() }
             }
@@ -371,6 +374,7 @@ impl EtcdCheck {
         }
     }
 
+    /// Checks a reply of `Observe`. Each reply must report a newer leader or a newer value than the previous reply.
     pub(super) fn check_observed(
         &mut self,
         event: &Event<'_>,

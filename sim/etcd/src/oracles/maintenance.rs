@@ -1,4 +1,4 @@
-//! The replies of the services `Cluster` and `Maintenance`.
+//! Checks the replies of etcd's `Cluster` and `Maintenance` services.
 
 use super::{Context, EtcdCheck, Reason, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
 use iosdb_core::{Epoch, NodeId};
@@ -25,7 +25,7 @@ impl EtcdCheck {
         if linearizable { context.check_fresh(revision_of(header)?) } else { Ok(()) }
     }
 
-    /// A change may be refused with many different messages, so only a successful reply is checked.
+    /// A membership change may be rejected with many different messages, so only a successful reply is checked.
     pub(super) fn check_promotion(
         &mut self,
         event: &Event<'_>,
@@ -60,7 +60,7 @@ impl EtcdCheck {
         let voters = members.iter().filter(|member| !member.is_learner);
         let voters: Vec<NodeId> = voters.map(|member| NodeId((member.id - 1) as u8)).collect();
         let epochs = event.ghost.epochs();
-        let has_voters = |epoch| epochs.range_of(Epoch(epoch)).is_ok_and(|it| it.draft.members == voters);
+        let has_voters = |epoch| epochs.range_of(Epoch(epoch)).is_ok_and(|range| range.spec.members == voters);
         let is_chosen = (0..=epochs.last().0).any(has_voters);
         ensure!(
             is_chosen && voters.contains(&node) == is_voter,
@@ -74,7 +74,7 @@ impl EtcdCheck {
         let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
         let is_valid_leader = status.leader <= u64::from(event.scenario.cluster.nodes);
         ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", cited(&status));
-        // etcd's tools divide by these.
+        // etcd's tools divide by these sizes, so none of them may be 0.
         let has_sizes = (1..=status.db_size).contains(&status.db_size_in_use) && status.db_size_quota > 0;
         ensure!(has_sizes, "the status has a size that etcd never reports: {}", cited(&status));
         Ok(())

@@ -40,19 +40,22 @@ use iosdb_sim::{
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// What the gateways and the etcd clients tell their oracles.
+/// The events that the gateways and the etcd clients report to their oracles.
 #[rustfmt::skip]
 pub enum EtcdEvent {
-    /// What a gateway learns of its member. The store's history begins at `oldest`.
-    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
+    /// A gateway has begun an iteration, and has read this status of its member. The store's history begins at
+    /// `oldest`.
+    GatewayIterationBegan { id: NodeId, has_leader: bool, is_learner: bool, is_available: bool, oldest: Revision },
     Called { context: Context, query: Query },
     Replied { context: Context, reply: Reply<Bytes> },
-    /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.
+    /// Follows a `Sample`, once for each call that is waiting only for its gateway: the client is running, and no bytes
+    /// are in flight on the connection.
     Awaited(Context),
     WatchRequested { client: u8, request: WatchCreateRequest },
     WatchCancelled { client: u8, id: i64 },
 }
 
+/// The state of the oracles that check etcd calls.
 #[derive(Default)]
 pub struct EtcdCheck {
     revisions: model::Revisions,
@@ -66,25 +69,27 @@ pub struct EtcdCheck {
     hashes: BTreeMap<i64, u32>,
     /// The watch stream of each client.
     pub streams: Vec<watches::Watches>,
-    /// By client and [`Context::id`].
+    /// The calls that have begun, by client and [`Context::id`].
     calls: BTreeMap<(u8, u32), Call>,
     /// Whether any member has installed a snapshot.
-    has_installed: bool,
+    has_installed_snapshot: bool,
 }
 
 /// A call, and what its stream has delivered so far.
 struct Call {
     query: Query,
     replies: usize,
-    /// How many samples since the last reply have found the gateway idle.
+    /// The number of consecutive samples since the last reply that have found the gateway idle although a reply was
+    /// due.
     idle_samples: u8,
-    /// When the gateway has to reject the call, on the member's clock. Set while the member has no leader.
+    /// The time, on the member's clock, by which the gateway has to reject the call. Set while the member has no
+    /// leader.
     rejection_due: Option<Time>,
-    /// The entries of a range's chunks. `None` after the last chunk.
+    /// For `RangeStream`: the entries of the chunks so far. `None` after the last chunk.
     pairs: Option<Vec<KeyValue>>,
-    /// The create and modification revisions of the leader that was observed last.
+    /// For `Observe`: the create and modification revisions of the leader that was observed last.
     last_modified: (i64, i64),
-    /// Of a snapshot.
+    /// For `Snapshot`: the number of remaining bytes that the last reply has reported.
     remaining_bytes: Option<u64>,
 }
 
@@ -102,7 +107,7 @@ impl EtcdCheck {
                     return event.violation(Oracle::Lock, format!("{key} is deleted while its client holds the lock"));
                 }
             }
-            Kind::NodeEvent { node_event: NodeEvent::Installed { .. }, .. } => self.has_installed = true,
+            Kind::NodeEvent { node_event: NodeEvent::Installed { .. }, .. } => self.has_installed_snapshot = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
             Kind::Replied { id, connection, response: ClientResponse::Rejected { rejection, .. } }
                 if is_gateway(connection) =>
@@ -123,7 +128,7 @@ impl EtcdCheck {
 
     pub fn observe_etcd(&mut self, event: &Event<'_>, etcd_event: &EtcdEvent) -> Result<(), Violation> {
         match *etcd_event {
-            EtcdEvent::GatewayTurned { id, has_leader, is_learner, is_available, oldest } => {
+            EtcdEvent::GatewayIterationBegan { id, has_leader, is_learner, is_available, oldest } => {
                 self.setbacks.entry(id).or_default().is_unavailable = !is_available;
                 if !is_available {
                     self.setbacks.entry(id).or_default().unavailable_at = Some(event.now);
@@ -153,8 +158,8 @@ impl EtcdCheck {
             }
             EtcdEvent::Called { ref context, ref query } => self.on_call(context, query.clone()),
             EtcdEvent::Replied { context: ref context @ Context { client, path, node, .. }, ref reply } => {
-                if let Err((oracle, why)) = self.check_reply(event, context, reply) {
-                    return event.violation(oracle, format!("c{client} calls {path} at {node}: {why}"));
+                if let Err((oracle, violation)) = self.check_reply(event, context, reply) {
+                    return event.violation(oracle, format!("c{client} calls {path} at {node}: {violation}"));
                 }
             }
         }
@@ -199,18 +204,20 @@ impl EtcdCheck {
             sometimes!(event.tally(), EtcdAboveQuota, has_only_quota && reason == Reason::NoSpace);
             sometimes!(event.tally(), EtcdCorruptAlarm, reason == Reason::Corrupt);
             if reason == Reason::Corrupt {
-                alarms::check_corrupt_alarm_was_active(event, context).map_err(|why| (Oracle::Model, why))?;
+                alarms::check_corrupt_alarm_was_active(event, context)
+                    .map_err(|violation| (Oracle::Model, violation))?;
             }
         }
         let is_own_user = !matches!(self.calls[&(context.client, context.id)].query, Query::WithPassword { .. });
         if is_own_user && context.is_tenant {
             self.check_etcd_permissions(event, context, reply.as_ref().err())
-                .map_err(|why| (Oracle::Permissions, why))?;
+                .map_err(|violation| (Oracle::Permissions, violation))?;
         } else if is_own_user && reply.as_ref().is_err_and(Failure::is_denial) {
             return Err((Oracle::Permissions, "the call is denied".into()));
         }
         let key = (context.client, context.id);
-        if let Some(failure) = reply.as_ref().err().filter(|it| !self.has_cause(event, context, &self.calls[&key], it))
+        if let Some(failure) =
+            reply.as_ref().err().filter(|failure| !self.has_cause(event, context, &self.calls[&key], failure))
         {
             return Err((Oracle::Availability, format!("nothing justifies {}", cited(failure))));
         }
@@ -218,7 +225,7 @@ impl EtcdCheck {
         let header = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(event, context, bytes));
         let verdict = header.and_then(|()| self.check_content(event, context, &mut call, reply));
         self.calls.insert(key, Call { replies: call.replies + 1, idle_samples: 0, ..call });
-        verdict.map_err(|why| (context.oracle, why))
+        verdict.map_err(|violation| (context.oracle, violation))
     }
 
     fn check_content(
@@ -261,7 +268,7 @@ impl EtcdCheck {
                 Ok(response) => self.check_watch_response(event, context, response),
                 Err(failure) => self.end_watch_stream(event, context.client, &failure),
             },
-            // A transfer may be refused with many different messages. The ghost checks the transfer itself.
+            // A leadership transfer may be rejected with many different messages. The ghost checks the transfer itself.
             Query::MoveLeader => Ok(()),
             Query::Manage(request) => auth::check_management(event, context, request, reply),
             Query::WithPassword { is_wrong } => auth::check_password(event, context, *is_wrong, reply),
@@ -279,8 +286,8 @@ impl EtcdCheck {
         // Every etcd reply has its header in field 1. `AuthDisableResponse` has only that field, so it can decode the
         // header of any reply.
         let header = AuthDisableResponse::decode(reply.clone()).ok().and_then(|reply| reply.header);
-        let is_of_etcd = !["/grpc.health", "/iospb"].iter().any(|other| context.path.starts_with(other));
-        let Some(header) = header.filter(|_| is_of_etcd) else { return Ok(()) };
+        let is_etcd_method = !["/grpc.health", "/iospb"].iter().any(|prefix| context.path.starts_with(prefix));
+        let Some(header) = header.filter(|_| is_etcd_method) else { return Ok(()) };
         ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
         let executed = executed_revision(event);
         ensure!(

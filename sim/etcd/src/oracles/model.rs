@@ -66,8 +66,9 @@ impl Revisions {
         &events[..events.partition_point(|event| entry_of(event).mod_revision <= last)]
     }
 
-    /// One revision for each state from `first` to `last`. A restore skips far too many revisions to try them all.
-    pub fn distinct(&self, first: i64, last: i64) -> impl Iterator<Item = i64> {
+    /// One revision for each distinct state of the store from `first` to `last`. Callers cannot simply try every
+    /// revision, because a restore skips a huge number of them.
+    pub fn distinct_revisions(&self, first: i64, last: i64) -> impl Iterator<Item = i64> {
         std::iter::once(first).chain(self.events(first + 1, last).iter().map(|event| entry_of(event).mod_revision))
     }
 
@@ -115,7 +116,7 @@ impl<'a> Execution<'a> {
         let old = self.revisions.entries(first, end, self.base).filter(|entry| !self.writes.contains_key(&entry.key));
         let new = self.writes.values().flatten().filter(|entry| contains(first, end, &entry.key));
         let mut entries: Vec<KeyValue> = old.chain(new).cloned().collect();
-        entries.sort_by(|one, other| one.key.cmp(&other.key));
+        entries.sort_by(|left, right| left.key.cmp(&right.key));
         entries
     }
 
@@ -137,14 +138,14 @@ impl<'a> Execution<'a> {
         if range.limit > 0 && range.sort_order == 0 && filters == [0; 4] {
             kvs.truncate(range.limit as usize + 1);
         }
-        kvs.sort_by(|one, other| {
+        kvs.sort_by(|left, right| {
             let order = match range.sort_target() {
                 _ if SortOrder::try_from(range.sort_order).is_err() => Ordering::Equal,
-                SortTarget::Key => one.key.cmp(&other.key),
-                SortTarget::Version => one.version.cmp(&other.version),
-                SortTarget::Create => one.create_revision.cmp(&other.create_revision),
-                SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
-                SortTarget::Value => one.value.cmp(&other.value),
+                SortTarget::Key => left.key.cmp(&right.key),
+                SortTarget::Version => left.version.cmp(&right.version),
+                SortTarget::Create => left.create_revision.cmp(&right.create_revision),
+                SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
+                SortTarget::Value => left.value.cmp(&right.value),
             };
             if range.sort_order() == SortOrder::Descend { order.reverse() } else { order }
         });

@@ -1,9 +1,10 @@
-//! The parts of `availability` and `wakeup` that concern a gateway. Those oracles bound the time in which a member
-//! responds to its gateway. Three rules extend that to etcd's clients:
-//! - A gateway is not idle while it owes a reply. It is *idle* if it has no request at its member, has no reason to
-//!   back off, and nothing is under way on the call's connection. It owes most calls a reply from the start. It owes a
-//!   watch, an observer or a contender one when its member has executed the change that they await.
-//! - A gateway calls the cluster unavailable only if its member has given it a reason during the call.
+//! The parts of the oracles `availability` and `wakeup` that concern a gateway. Those oracles bound the time in which a
+//! member responds to its gateway. Three rules extend that to etcd's clients:
+//! - A gateway must not be idle while a reply is due. It is *idle* if it has no pending request at its member, has no
+//!   reason to back off, and no bytes are in flight on the call's connection. For most calls, a reply is due from the
+//!   start. For a watch, `Observe`, `Lock` or `Campaign`, a reply is due once the member has executed the change that
+//!   the call waits for.
+//! - A gateway reports the cluster as unavailable only if its member has given it a reason during the call.
 //! - A member that has had no leader for some seconds rejects new calls, so that clients can try other members.
 
 use super::{Call, Context, EtcdCheck, Failure, Query, Reason, leases::queue_name};
@@ -18,27 +19,29 @@ use iosdb_sim::{
     },
 };
 
-/// The most samples that may find a gateway idle. Four of them span at least an election timeout.
+/// The maximum number of consecutive samples that may find a gateway idle. Four samples cover at least an election
+/// timeout.
 pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
 /// The longest pause before a gateway opens a watch again.
 const WATCH_BACKOFF_MAX: Nanos = Nanos::secs(2);
 
-/// A member may hold calls for this long after it has lost its leader, in the hope that an election ends.
+/// A member may hold calls for this long after it has lost its leader, because an election may complete meanwhile.
 const ELECTION_WAIT_MAX: Nanos = Nanos::secs(3);
-/// After that, it may take this long to reject a call.
+/// After [`ELECTION_WAIT_MAX`], the member may take this long to reject a call.
 const REJECTION_DELAY_MAX: Nanos = Nanos::secs(1);
 
-/// What a member has told its gateway.
+/// What a gateway has seen of its member that would justify a delayed or failed call.
 #[derive(Default)]
 pub(super) struct Setbacks {
-    /// When the member last refused a request, or closed a connection.
+    /// When the member last rejected a request of the gateway, or closed one of its connections.
     at: Option<Time>,
-    /// On the member's clock.
+    /// Until when the gateway may back off, on the member's clock.
     pub backoff_until: Time,
+    /// When the gateway last saw that its member is a learner.
     pub learner_at: Option<Time>,
     /// When the member last stopped, or reported that it cannot serve.
     pub unavailable_at: Option<Time>,
-    /// Whether the member could not serve at the gateway's last turn.
+    /// Whether the member could not serve at the gateway's last iteration.
     pub is_unavailable: bool,
     /// Since when the gateway has seen no leader: in simulated time, and on the member's clock.
     pub leaderless_since: Option<(Time, Time)>,
@@ -54,7 +57,8 @@ impl EtcdCheck {
         }
     }
 
-    /// Checks that a member without a leader does not hold a call that it can never have forwarded.
+    /// Checks that a member without a leader rejects a `KV` call in time. Only calls that began after the leader was
+    /// lost are checked, because the member cannot have forwarded those.
     pub(super) fn check_not_held_without_leader(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let &Context { client, id, node, path, began_at, .. } = context;
         let call = self.calls.get_mut(&(client, id)).expect("an awaited call has begun");
@@ -76,7 +80,8 @@ impl EtcdCheck {
         event.violation(Oracle::Availability, text)
     }
 
-    /// `rejection` is `None` for a closed connection.
+    /// Records that a member has rejected a request of its gateway, or has closed a connection if `rejection` is
+    /// `None`. The gateway may then back off.
     pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, rejection: Option<&Rejection>) {
         let backoff = match rejection {
             Some(Rejection::NotReady) => WATCH_BACKOFF_MAX,
@@ -90,7 +95,8 @@ impl EtcdCheck {
         setbacks.backoff_until = setbacks.backoff_until.max(event.cluster.local_time(id) + backoff);
     }
 
-    /// Called at each sample for each call on whose connection nothing is under way.
+    /// Checks that a gateway is not idle while a reply is due. Called at each sample for each call that is waiting only
+    /// for its gateway.
     pub(super) fn check_not_idle(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
         let &Context { client, id, node, path, .. } = context;
         let availability = event.availability();
@@ -101,57 +107,61 @@ impl EtcdCheck {
         let is_excused = is_new_watch && self.setbacks.get(&node).is_some_and(|setbacks| setbacks.is_unavailable)
             || limits_resources(event.scenario)
             || availability.undisturbed_since(node) >= event.now
-            || availability.has_request_of_gateway(node)
-            || self.setbacks.get(&node).is_some_and(|it| it.backoff_until >= event.cluster.local_time(node));
+            || availability.has_pending_gateway_request(node)
+            || self
+                .setbacks
+                .get(&node)
+                .is_some_and(|setbacks| setbacks.backoff_until >= event.cluster.local_time(node));
         if is_excused {
             return Ok(());
         }
-        let owed = self.owed(event, client, call, member.service().revision().0.cast_signed());
+        let demanding_oracle =
+            self.oracle_demanding_reply(event, client, call, member.service().revision().0.cast_signed());
         let call = self.calls.get_mut(&(client, id)).expect("it was just read");
-        call.idle_samples = if owed.is_some() { call.idle_samples + 1 } else { 0 };
-        event.count(owed.unwrap_or(Oracle::Wakeup));
-        match owed.filter(|_| call.idle_samples > IDLE_SAMPLES_MAX) {
+        call.idle_samples = if demanding_oracle.is_some() { call.idle_samples + 1 } else { 0 };
+        event.count(demanding_oracle.unwrap_or(Oracle::Wakeup));
+        match demanding_oracle.filter(|_| call.idle_samples > IDLE_SAMPLES_MAX) {
             Some(oracle) => event.violation(oracle, format!("c{client} waits in {path}, but {node} is idle")),
             None => Ok(()),
         }
     }
 
-    /// The oracle that demands a reply, if the call's member is at `revision`.
-    fn owed(&self, event: &Event<'_>, client: u8, call: &Call, revision: i64) -> Option<Oracle> {
+    /// The oracle that demands a reply to the call, given that its member is at `revision`. `None` if no reply is due.
+    fn oracle_demanding_reply(&self, event: &Event<'_>, client: u8, call: &Call, revision: i64) -> Option<Oracle> {
         let head = || self.head_of_queue(event, revision);
-        let has_news = match call.query {
+        let has_update = match call.query {
             Query::Watch => self.streams[usize::from(client)].awaits_response(&self.revisions, revision),
             Query::Lock(lease) | Query::Campaign(lease) => {
                 head().is_some_and(|head| head.key == format!("{}/{lease:x}", queue_name(event.scenario)))
             }
-            Query::Observe => head().is_some_and(|it| (it.create_revision, it.mod_revision) > call.last_modified),
-            // A late release pauses between its attempts.
+            Query::Observe => head().is_some_and(|head| (head.create_revision, head.mod_revision) > call.last_modified),
+            // The gateway may pause between its attempts to release a lock.
             Query::Release(_) => false,
             _ => return (!has_own_timers(&call.query)).then_some(Oracle::Availability),
         };
-        has_news.then_some(Oracle::Wakeup)
+        has_update.then_some(Oracle::Wakeup)
     }
 
-    /// Whether a failure that any call may have is justified.
+    /// Whether a generic failure (`Rejected` or `Unknown`) is justified by what happened during the call.
     pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
         let setbacks = self.setbacks.get(&context.node);
         let began_at = Some(context.began_at);
         let limits = event.scenario.cluster.gateway_limits;
-        let shipped = GatewayLimits::default();
-        let capacity = |it: GatewayLimits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
+        let defaults = GatewayLimits::default();
+        let capacity = |limits: GatewayLimits| (limits.calls_max, limits.sessions_max, limits.inbox_bytes_max);
         let (Failure::Rejected(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
         match (reason, &call.query) {
             (Reason::CallClosed, Query::KeepAlive(ids)) => call.replies == ids.len(),
             (Reason::CallClosed, Query::Watch) => false,
-            (Reason::Learner, _) => setbacks.is_some_and(|it| it.learner_at >= began_at),
-            _ if has_own_timers(&call.query) || setbacks.is_some_and(|it| it.at >= began_at) => true,
+            (Reason::Learner, _) => setbacks.is_some_and(|setbacks| setbacks.learner_at >= began_at),
+            _ if has_own_timers(&call.query) || setbacks.is_some_and(|setbacks| setbacks.at >= began_at) => true,
             // The oracle `availability` checks that a healthy member does not stay unavailable.
             (Reason::NoLeader | Reason::RetryElsewhere, _) => {
                 !self.had_leader(context) || setbacks.is_some_and(|setbacks| setbacks.unavailable_at >= began_at)
             }
-            (Reason::TooManyRequests, _) => capacity(limits) != capacity(shipped),
-            // Half of the timeout leaves room for a fast clock. The gateway also ends a call whose client pauses in the
-            // middle of its request, as in seed 270103002749.
+            (Reason::TooManyRequests, _) => capacity(limits) != capacity(defaults),
+            // Only half of the timeout is required, to allow for a fast clock. The gateway also fails a call whose
+            // client pauses in the middle of its request, as in seed 270103002749.
             (Reason::TimedOut, _) => {
                 let timeout = REQUEST_TIMEOUT.min(limits.stall_timeout);
                 event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)

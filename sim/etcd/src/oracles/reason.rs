@@ -5,7 +5,7 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
     NoLeader,
-    /// The member cannot serve, and tells the client to repeat the call at another member.
+    /// The member cannot serve, and tells the client to retry the call at another member.
     RetryElsewhere,
     TimedOut,
     TooManyRequests,
@@ -40,7 +40,7 @@ pub enum Reason {
     UserLimit,
     Browser,
     TooManyOperations,
-    /// A stream has ended normally, or the `Timeout::After` of a call has expired.
+    /// A stream has closed normally, or the `Timeout::After` of a call has expired.
     CallClosed,
     Other,
 }
@@ -79,6 +79,7 @@ impl Reason {
     }
 }
 
+/// The reasons that are recognized by the end of the error message.
 const ENDINGS: &[(&str, Reason)] = &[
     ("etcdserver: user name is empty", Reason::Denied),
     ("etcdserver: invalid auth token", Reason::Denied),

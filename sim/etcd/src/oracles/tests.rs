@@ -1,4 +1,4 @@
-//! Right and wrong replies to single calls.
+//! Tests that the oracles accept correct replies to single calls, and reject wrong ones.
 
 use super::*;
 use iosdb_core::{
@@ -17,13 +17,13 @@ use iosdb_store::{
 };
 
 /// A call at a member whose store has no keys, and whose only user is `root`.
-struct Called {
+struct PendingCall {
     fixture: Fixture,
     oracle: EtcdCheck,
     context: Context,
 }
 
-impl Called {
+impl PendingCall {
     fn new(path: &'static str, query: &Query) -> Self {
         let mut fixture = Fixture::new("");
         fixture.scenario.workload.etcd.clients = 1;
@@ -32,7 +32,7 @@ impl Called {
             AuthRequest::GrantRole { user: ROOT, role: ROOT },
             AuthRequest::Enable,
         ];
-        fixture.restore(Index(1), &requests.map(|it| encode_list(&[Operation::Auth(it)]).into()));
+        fixture.restore(Index(1), &requests.map(|request| encode_list(&[Operation::Auth(request)]).into()));
         let context = Context {
             client: 0,
             id: 1,
@@ -48,60 +48,65 @@ impl Called {
             token: None,
             number: None,
         };
-        let mut called = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
-        assert_eq!(called.is_told(EtcdEvent::Called { context, query: query.clone() }), None);
-        called
+        let mut call = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
+        assert_eq!(call.observe_etcd(EtcdEvent::Called { context, query: query.clone() }), None);
+        call
     }
 
-    fn sees(&mut self, kind: Kind<'_>) -> Option<Oracle> {
+    /// Passes a simulator event to the oracle. Like the following methods, returns the oracle that is violated, if any.
+    fn observe(&mut self, kind: Kind<'_>) -> Option<Oracle> {
         violated(self.oracle.observe(&self.fixture.event(kind)))
     }
 
-    fn is_told(&mut self, etcd_event: EtcdEvent) -> Option<Oracle> {
+    fn observe_etcd(&mut self, etcd_event: EtcdEvent) -> Option<Oracle> {
         violated(self.oracle.observe_etcd(&self.fixture.event(Kind::Workload), &etcd_event))
     }
 
-    fn gets(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {
-        self.is_told(EtcdEvent::Replied { context: self.context, reply })
+    fn receive_reply(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {
+        self.observe_etcd(EtcdEvent::Replied { context: self.context, reply })
     }
 
-    fn gets_rejection(mut self, rejection: Rejection) -> Self {
+    fn with_rejection(mut self, rejection: Rejection) -> Self {
         let response = &ClientResponse::Rejected { request: RequestKey::Tag(1), rejection };
-        self.sees(Kind::Replied { id: NodeId(0), connection: ConnectionId(ConnectionId::FIRST_LOCAL), response });
+        self.observe(Kind::Replied { id: NodeId(0), connection: ConnectionId(ConnectionId::FIRST_LOCAL), response });
         self
     }
 
-    fn waits(mut self, millis: u64) -> Option<Oracle> {
+    /// Lets the call wait at an idle gateway at the time `millis`, for as many samples as it takes to be reported.
+    fn wait_until(mut self, millis: u64) -> Option<Oracle> {
         self.fixture.now = Time::ZERO + Nanos::millis(millis);
-        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.is_told(EtcdEvent::Awaited(self.context)))
+        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.observe_etcd(EtcdEvent::Awaited(self.context)))
     }
 }
 
 fn accepts(path: &'static str, query: &Query, reply: impl Message) -> bool {
-    Called::new(path, query).gets(Ok(reply.encode_to_vec().into())).is_none()
+    PendingCall::new(path, query).receive_reply(Ok(reply.encode_to_vec().into())).is_none()
 }
 
 #[test]
-fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
-    let refused = || Called::new("", &Query::ListLeases).gets_rejection(Rejection::Expired);
-    assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
-    let mut watching = Called::new("", &Query::Watch);
-    watching.is_told(EtcdEvent::WatchRequested { client: 0, request: Default::default() });
-    assert_eq!([Called::new("", &Query::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
+fn a_gateway_may_be_idle_only_while_it_backs_off_or_no_reply_is_due() {
+    let rejected_call = || PendingCall::new("", &Query::ListLeases).with_rejection(Rejection::Expired);
+    assert_eq!([rejected_call().wait_until(500), rejected_call().wait_until(501)], [None, Some(Oracle::Availability)]);
+    let mut watch_call = PendingCall::new("", &Query::Watch);
+    watch_call.observe_etcd(EtcdEvent::WatchRequested { client: 0, request: Default::default() });
+    assert_eq!(
+        [PendingCall::new("", &Query::Watch).wait_until(1), watch_call.wait_until(1)],
+        [None, Some(Oracle::Wakeup)]
+    );
 }
 
 #[test]
 fn a_failure_needs_a_cause() {
-    let called = || Called::new("", &Query::KeepAlive(vec![1]));
+    let new_call = || PendingCall::new("", &Query::KeepAlive(vec![1]));
     for reason in [Reason::NoLeader, Reason::RetryElsewhere, Reason::TooManyRequests, Reason::TimedOut] {
         let failure = || Err(Failure::Unknown(reason, String::new()));
-        assert_eq!(called().gets(failure()), Some(Oracle::Availability));
-        assert_eq!(called().gets_rejection(Rejection::OVERLOADED).gets(failure()), None);
+        assert_eq!(new_call().receive_reply(failure()), Some(Oracle::Availability));
+        assert_eq!(new_call().with_rejection(Rejection::OVERLOADED).receive_reply(failure()), None);
     }
-    assert_eq!(called().gets(Err(Failure::call_ended())), Some(Oracle::Availability));
+    assert_eq!(new_call().receive_reply(Err(Failure::call_closed())), Some(Oracle::Availability));
     for (is_wrong, expected) in [(true, None), (false, Some(Oracle::Etcd))] {
         let failure = Err(Failure::Error(Reason::WrongPassword, String::new()));
-        assert_eq!(Called::new("", &Query::Login { is_wrong }).gets(failure), expected);
+        assert_eq!(PendingCall::new("", &Query::Login { is_wrong }).receive_reply(failure), expected);
     }
 }
 
@@ -110,10 +115,10 @@ fn a_shortened_stall_timeout_justifies_an_earlier_timeout() {
     for (stall_millis, age_millis, expected) in
         [(900, 1000, None), (900, 400, Some(Oracle::Availability)), (300_000, 1000, Some(Oracle::Availability))]
     {
-        let mut called = Called::new("", &Query::KeepAlive(vec![1]));
-        called.fixture.scenario.cluster.gateway_limits.stall_timeout = Nanos::millis(stall_millis);
-        called.fixture.now = Time::ZERO + Nanos::millis(age_millis);
-        assert_eq!(called.gets(Err(Failure::Unknown(Reason::TimedOut, String::new()))), expected);
+        let mut call = PendingCall::new("", &Query::KeepAlive(vec![1]));
+        call.fixture.scenario.cluster.gateway_limits.stall_timeout = Nanos::millis(stall_millis);
+        call.fixture.now = Time::ZERO + Nanos::millis(age_millis);
+        assert_eq!(call.receive_reply(Err(Failure::Unknown(Reason::TimedOut, String::new()))), expected);
     }
 }
 
@@ -130,7 +135,7 @@ fn a_range_must_be_fresh_and_agree_with_the_store() {
 #[test]
 fn users_and_passwords_must_agree_with_the_model() {
     let path = "/etcdserverpb.Auth";
-    let manage = |it| Query::Manage(encode_list(&[Operation::Auth(it)]).into());
+    let manage = |request| Query::Manage(encode_list(&[Operation::Auth(request)]).into());
     for (name, is_right) in [(ROOT, true), ("ada", false)] {
         let reply = pb::AuthUserListResponse { header: None, users: vec![name.into()] };
         assert_eq!(accepts(path, &manage(AuthRequest::Users), reply), is_right);
@@ -140,7 +145,7 @@ fn users_and_passwords_must_agree_with_the_model() {
 }
 
 #[test]
-fn the_console_must_not_be_told_of_what_does_not_exist() {
+fn console_replies_must_not_contain_invented_entries() {
     let query = SizeQuery { prefix: b"", measure: Measure::Children, cursor: b"", limit: 9 };
     let sizes = Query::Read { operation: encode_list(&[Operation::Sizes(query)]), rows_max: 9 };
     let undo = Query::Undo(console::Undo { prefix: "", first: 1, last: 1, is_dry_run: false });

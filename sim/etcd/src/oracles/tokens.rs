@@ -8,7 +8,7 @@ use iosdb_core::{
 use iosdb_gateway::messages::etcdserverpb::AuthenticateResponse;
 use iosdb_sim::internals::oracles::{Event, callers};
 
-/// The right that a method needs. `None` unless the gateway itself checks that right.
+/// The permission that a method needs. `None` unless the gateway itself checks that permission.
 fn permission_of(path: &str) -> Option<ClusterPermission> {
     Some(match path.rsplit('/').next()? {
         "Hash" | "HashKV" => ClusterPermission::Root,
@@ -33,13 +33,16 @@ impl EtcdCheck {
     ) -> Verdict {
         let client = context.client;
         let model = event.model();
-        // Whether the gateway's own check of the method can have had this result.
+        // Whether the gateway's own permission check may have given this result, in some state during the call.
         let may_decide = |is_allowed| {
-            let caller =
-                if context.token.is_some() { callers::certified(client) } else { callers::anonymous_caller(client) };
+            let caller = if context.token.is_some() {
+                callers::certified_caller(client)
+            } else {
+                callers::anonymous_caller(client)
+            };
             let mut states = model.states_during((context.applied, Index(u64::MAX)));
-            permission_of(context.path).is_none_or(|right| {
-                states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok() == is_allowed)
+            permission_of(context.path).is_none_or(|permission| {
+                states.any(|state| state.authorize(caller.borrowed(), Action::Use(permission)).is_ok() == is_allowed)
             })
         };
         match failure {
@@ -58,7 +61,7 @@ impl EtcdCheck {
             }
             Some(Failure::Rejected(Reason::NoUser | Reason::InvalidToken, text)) => {
                 let validity = context.token.map(|at| model.model.state().token_validity(callers::user_of(client), at));
-                let is_valid = validity.is_some_and(|it| it.contains(&true) && !it.contains(&false));
+                let is_valid = validity.is_some_and(|validity| validity.contains(&true) && !validity.contains(&false));
                 ensure!(!is_valid, "a valid token is refused: {text}");
             }
             Some(_) => {}
@@ -67,7 +70,7 @@ impl EtcdCheck {
     }
 }
 
-/// The right password may fail only if the users change during the call.
+/// Checks the reply of `Authenticate`. A correct password may fail only if the users change during the call.
 pub(super) fn check_login(
     event: &Event<'_>,
     context: &Context,

@@ -1,4 +1,4 @@
-//! The responses on the watch stream of an etcd client.
+//! Checks the responses on the watch stream of an etcd client.
 //!
 //! The client behaves like etcd's Go client. It remembers for each watch the revision after the last event or progress
 //! notification, and resumes there on a new stream. The simulator records all events of the store. A response must hold
@@ -29,13 +29,15 @@ use std::mem;
 /// The watch id of a progress notification for the whole stream.
 const ALL_WATCHES: i64 = -1;
 
+/// The state of one client's watch stream.
 #[derive(Default)]
 pub struct Watches {
     /// The watches, in the order in which they were requested on the current stream.
     pub watches: Vec<Watch>,
     /// The fragments of an incomplete response, with the id of their watch.
     fragments: Option<(i64, Vec<WatchEvent>)>,
-    /// The watch that the latest response has ended for a compaction, starting at the oldest remaining revision.
+    /// Set if the latest response has canceled a watch because of a compaction: a request that resumes the watch at the
+    /// oldest remaining revision.
     pub compacted: Option<WatchCreateRequest>,
 }
 
@@ -55,8 +57,10 @@ impl Watch {
     fn missing_events(&self, revisions: &Revisions, last: i64) -> impl Iterator<Item = WatchEvent> {
         let WatchCreateRequest { key, range_end, filters, prev_kv, start_revision, .. } = &self.request;
         // In etcd's protocol, a filter has the same numeric value as the event type that it filters out.
-        let matches = |it: &&WatchEvent| contains(key, range_end, &entry_of(it).key) && !filters.contains(&it.r#type);
-        let convert = |it: &WatchEvent| WatchEvent { prev_kv: it.prev_kv.clone().filter(|_| *prev_kv), ..it.clone() };
+        let matches =
+            |event: &&WatchEvent| contains(key, range_end, &entry_of(event).key) && !filters.contains(&event.r#type);
+        let convert =
+            |event: &WatchEvent| WatchEvent { prev_kv: event.prev_kv.clone().filter(|_| *prev_kv), ..event.clone() };
         revisions.events(*start_revision, last).iter().filter(matches).map(convert)
     }
 
@@ -87,7 +91,8 @@ impl Watches {
         self.watches.iter().any(|watch| watch.is_canceled || watch.id.is_none() || lacks_event(watch))
     }
 
-    /// The same, or whether one waits for a progress notification that reaches the revision `last`.
+    /// Like [`Self::awaits_response`], but also true if a watch waits for a progress notification that reaches the
+    /// revision `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
         self.awaits_response(revisions, last) || self.watches.iter().any(awaits_progress)
@@ -134,14 +139,14 @@ impl EtcdCheck {
         }
         let Some(position) = state.watches.iter().position(|watch| watch.id == Some(id)) else {
             // An unknown watch may get only one kind of response: the confirmation of a cancellation. That happens if
-            // the client cancels a watch that a compaction has just ended.
+            // the client cancels a watch that the gateway has just canceled because of a compaction.
             ensure!(response.canceled && response.compact_revision == 0, "the unknown watch {id} gets a response");
             return Ok(());
         };
         let watch = &mut state.watches[position];
         if response.canceled {
             let watch = state.watches.remove(position);
-            return self.check_watch_ended(event, context, watch, &response);
+            return self.check_watch_canceled(event, context, watch, &response);
         }
         if response.fragment {
             ensure!(watch.request.fragment, "a watch gets a fragment that it has not asked for");
@@ -184,9 +189,9 @@ impl EtcdCheck {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Checks that the watch has ended for a valid reason: its client canceled it, its events were compacted, its user
-    /// lacks permission or has caused too much work, or a reply exceeded the length limit.
-    fn check_watch_ended(
+    /// Checks that the watch was canceled for a valid reason: its client requested that, its events were compacted, its
+    /// user lacks permission or has caused too much work, or a reply exceeded the length limit.
+    fn check_watch_canceled(
         &mut self,
         event: &Event<'_>,
         context: &Context,
@@ -197,7 +202,8 @@ impl EtcdCheck {
             let is_too_long =
                 limits_replies(event.scenario) && Reason::of(&response.cancel_reason) == Reason::EventsTooLong;
             let is_denied = context.is_tenant && Reason::of(&response.cancel_reason).is_denial();
-            // A member refuses to open a watch for a tenant in debt. Simulated work reaches only a lowered limit.
+            // A member rejects a watch for a tenant that has exceeded its share of work. Simulated tenants do that only
+            // if the scenario lowers `debt_work`.
             let is_in_debt = event.scenario.cluster.options.limits.debt_work < Limits::DEFAULT.debt_work
                 && Reason::of(&response.cancel_reason) == Reason::TooManyRequests;
             ensure!(

@@ -1,6 +1,6 @@
 //! Tests of whole runs with etcd clients. `iosdb-sim` tests the same properties without them.
 
-mod words;
+mod describe;
 
 use crate::Etcd;
 use iosdb_sim::{
@@ -22,12 +22,13 @@ fn parse(lines: &str) -> Scenario {
     format!("ios-scenario 1\n{lines}\n").parse().unwrap()
 }
 
-/// Checks that neither a reused world, nor a trace, a diagram or the refinement check changes a run.
+/// Checks that the outcome of a run is not changed by reusing a world, tracing, drawing a diagram or checking
+/// refinement.
 fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
     let outcome = world().run(scenario);
     assert_eq!(outcome.violation, None, "{scenario}");
-    let (trace, traced) = reused.listen(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
-    assert_eq!(traced, outcome, "{scenario}");
+    let (trace, traced_outcome) = reused.listen(scenario, Vec::new(), |trace, _, event| trace.push(event.clone()));
+    assert_eq!(traced_outcome, outcome, "{scenario}");
     let mut sent = BTreeSet::new();
     let mut delivered_count = 0;
     let mut lost_count = 0;
@@ -44,8 +45,9 @@ fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
             _ => {}
         }
     }
-    let (diagram, drawn) = diagram(reused, "", "", scenario, Window { events_max: usize::MAX, ..Window::default() });
-    assert_eq!((drawn, diagram.messages.len()), (traced, sent.len()), "{scenario}");
+    let (diagram, diagram_outcome) =
+        diagram(reused, "", "", scenario, Window { events_max: usize::MAX, ..Window::default() });
+    assert_eq!((diagram_outcome, diagram.messages.len()), (traced_outcome, sent.len()), "{scenario}");
     let ends = || diagram.messages.iter().flat_map(|message| &message.ends);
     assert_eq!(ends().filter(|end| end.how == CopyOutcome::Taken).count(), delivered_count, "{scenario}");
     assert_eq!(ends().filter(|end| end.how == CopyOutcome::Lost).count(), lost_count, "{scenario}");
@@ -54,8 +56,8 @@ fn check_observers_change_nothing(reused: &mut World, scenario: &Scenario) {
         assert!(message.ends.iter().all(|end| (message.sent..=diagram.ended).contains(&end.at)), "{message:?}");
         assert!(message.ends.iter().all(|end| end.held.is_none_or(|held| held <= end.at)), "{message:?}");
     }
-    let refined = reused.run(&format!("{scenario}refinement on\n").parse().unwrap());
-    assert_eq!((refined.violation, refined.digest), (None, outcome.digest), "{scenario}");
+    let refined_outcome = reused.run(&format!("{scenario}refinement on\n").parse().unwrap());
+    assert_eq!((refined_outcome.violation, refined_outcome.digest), (None, outcome.digest), "{scenario}");
 }
 
 #[test]
@@ -81,10 +83,10 @@ fn observing_generated_runs_does_not_change_them() {
 #[test]
 fn a_long_run_shows_the_latest_etcd_calls() {
     let scenario = parse("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
-    let story = narrate(&mut world(), "a test", &scenario, None).text;
-    let mut rest = story.as_str();
+    let explanation = narrate(&mut world(), "a test", &scenario, None).text;
+    let mut rest = explanation.as_str();
     for part in ["operations answered", " (etcd ", ") -> ", "c0 put last v", "ends: ok"] {
-        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order:\n{story}")).1;
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order:\n{explanation}")).1;
     }
 }
 
@@ -95,9 +97,9 @@ fn the_overview_counts_calls_as_the_summary_does() {
         parse(&format!("workload ops=20 think=0s..400ms etcd_clients=1 etcd_calls=20\n{faults}at 3s crash c0\nrun 4s"));
     let (diagram, outcome) = diagram(&mut world(), "", "", &scenario, Window::default());
     let periods = diagram.overview.periods;
-    let sums = [0, 1, 2].map(|ending| periods.iter().map(|period| period.ends[ending]).sum::<u64>());
-    let [answered, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
-    assert_eq!(sums, [answered, not_done, outcome.operations - answered - not_done]);
+    let sums = [0, 1, 2].map(|outcome_kind| periods.iter().map(|period| period.ends[outcome_kind]).sum::<u64>());
+    let [replied, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|counter| outcome.counters.get(counter));
+    assert_eq!(sums, [replied, not_done, outcome.operations - replied - not_done]);
 }
 
 #[test]
@@ -105,8 +107,9 @@ fn the_overview_counts_calls_as_the_summary_does() {
 fn the_overview_of_a_run_with_etcd_calls_stays_short() {
     let faults: String = (1..20).map(|second| format!("at {second}s crash all power for=10ms\n")).collect();
     let workload = "workload ops=60 think=0s..1s lockers=1 etcd_clients=1 etcd_calls=20";
-    let story = narrate(&mut world(), "a test", &parse(&format!("{workload}\n{faults}at 3s crash c0\nrun 20s")), None);
-    assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
+    let explanation =
+        narrate(&mut world(), "a test", &parse(&format!("{workload}\n{faults}at 3s crash c0\nrun 20s")), None);
+    assert!(explanation.text.lines().count() <= 33 && explanation.suggested_period.is_some(), "{}", explanation.text);
 }
 
 #[test]

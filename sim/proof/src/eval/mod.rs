@@ -65,15 +65,15 @@ impl<'p> State<'p> {
         plan.supplied_parameters.iter().zip(arguments).for_each(|(parameter, value)| variables[*parameter] = *value);
         let mut search = Search { fixed, tables, variables, changes };
         // The query of each guard includes all earlier guards, so the last query checks them all.
-        if plan.guards.last().is_some_and(|(_, all_guards)| !search.finds(all_guards)) {
+        if plan.guards.last().is_some_and(|(_, all_guards)| !search.solve(all_guards)) {
             let (name, _) = plan
                 .guards
                 .iter()
-                .find(|(_, query)| !search.finds(query))
+                .find(|(_, query)| !search.solve(query))
                 .expect("the query of the last guard has just failed");
             return Err(name);
         }
-        plan.updates.iter().for_each(|update| _ = search.finds(update));
+        plan.updates.iter().for_each(|update| _ = search.solve(update));
         for Change { relation, row, adds } in changes.drain(..) {
             for (table, order) in tables[relation].iter_mut().zip(&self.program.column_orders[relation]) {
                 let row = padded(order.iter().map(|column| row[*column]), 0);
@@ -106,19 +106,19 @@ struct Search<'s> {
 }
 
 impl Search<'_> {
-    /// Whether the query has a solution. If so, the variables hold that solution.
-    fn finds(&mut self, query: &Query) -> bool {
+    /// Searches for a solution of the query, and returns whether there is one. If so, the variables hold that solution.
+    fn solve(&mut self, query: &Query) -> bool {
         match query {
             Query::Stored(relation, arguments) => self.tables[*relation][0].contains(&self.row(arguments)),
             Query::Fixed(relation, arguments) => self.fixed.apply(*relation, &self.row(arguments)) != 0,
             Query::Equal(left, right) => self.value(left) == self.value(right),
             Query::Less(left, right) => self.value(left) < self.value(right),
-            Query::Not(query) => !self.finds(query),
-            Query::All(queries) => queries.iter().all(|query| self.finds(query)),
+            Query::Not(query) => !self.solve(query),
+            Query::All(queries) => queries.iter().all(|query| self.solve(query)),
             Query::Scan(scan, rest) => self.scan(scan, rest),
             Query::Enumerate(variable, sort, rest) => self.fixed.values(*sort).iter().rev().any(|value| {
                 self.variables[*variable] = *value;
-                self.finds(rest)
+                self.solve(rest)
             }),
             Query::Change { relation, arguments, adds } => {
                 self.changes.push(Change { relation: *relation, row: self.row(arguments), adds: *adds });
@@ -134,7 +134,7 @@ impl Search<'_> {
         first[key.len()] = at_least.as_ref().map_or(0, |bound| self.value(bound));
         self.tables[*relation][*table].range(first..=last).rev().any(|row| {
             variables.iter().zip(&row[key.len()..]).for_each(|(variable, value)| self.variables[*variable] = *value);
-            self.finds(rest)
+            self.solve(rest)
         })
     }
 

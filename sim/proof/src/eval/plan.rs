@@ -100,15 +100,15 @@ struct Planner<'m> {
 impl Planner<'_> {
     fn action(&mut self, signature: &str) -> Result<ActionPlan, String> {
         let model = self.model;
-        let words: Vec<&str> = signature.split(['(', ',', ' ', ')']).filter(|word| !word.is_empty()).collect();
+        let tokens: Vec<&str> = signature.split(['(', ',', ' ', ')']).filter(|token| !token.is_empty()).collect();
         let fits = |action: &&Action| {
             let names = action.parameters.iter().map(|parameter| &model.variables[*parameter].name);
-            words.len() == names.len() + 1
-                && words[0] == action.name
-                && names.zip(&words[1..]).all(|(name, word)| name == word || *word == "_")
+            tokens.len() == names.len() + 1
+                && tokens[0] == action.name
+                && names.zip(&tokens[1..]).all(|(name, token)| name == token || *token == "_")
         };
         let action = model.actions.iter().find(fits).ok_or(format!("the model has no action `{signature}`"))?;
-        let is_supplied = |parameter: &VariableId| words[1..].contains(&model.variables[*parameter].name.as_str());
+        let is_supplied = |parameter: &VariableId| tokens[1..].contains(&model.variables[*parameter].name.as_str());
         let (supplied_parameters, open): (Vec<_>, Vec<_>) = action.parameters.iter().copied().partition(is_supplied);
         let mut conditions = Vec::new();
         let mut guards = Vec::new();
@@ -138,7 +138,8 @@ impl Planner<'_> {
     /// A query that searches for values of `unbound` that satisfy the conditions. The query runs `last` for each
     /// solution.
     fn search(&mut self, unbound: Vec<VariableId>, conditions: Vec<Condition>, last: Option<Query>) -> Query {
-        let (waiting, ready): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|(it, _)| mentions(it, &unbound));
+        let (waiting, ready): (Vec<_>, Vec<_>) =
+            conditions.into_iter().partition(|(formula, _)| mentions(formula, &unbound));
         let mut queries: Vec<Query> = ready.into_iter().map(|condition| self.test(condition)).collect();
         queries.extend(if unbound.is_empty() { last } else { Some(self.bind(unbound, waiting, last)) });
         if queries.len() == 1 { queries.remove(0) } else { Query::All(queries) }
@@ -149,7 +150,10 @@ impl Planner<'_> {
         for position in 0..conditions.len() {
             if let Some(mut scan) = self.scan(conditions[position], &unbound) {
                 conditions.remove(position);
-                scan.at_least = conditions.iter().find_map(|it| lower_bound(*it, scan.variables[0], &unbound)).cloned();
+                scan.at_least = conditions
+                    .iter()
+                    .find_map(|condition| lower_bound(*condition, scan.variables[0], &unbound))
+                    .cloned();
                 unbound.retain(|variable| !scan.variables.contains(variable));
                 return Query::Scan(scan, Box::new(self.search(unbound, conditions, last)));
             }
@@ -178,7 +182,7 @@ impl Planner<'_> {
             return None;
         }
         let (unbound_columns, key_columns): (Vec<_>, Vec<_>) =
-            (0..arguments.len()).partition(|at| contains(&arguments[*at], unbound));
+            (0..arguments.len()).partition(|column| contains(&arguments[*column], unbound));
         let mut variables = Vec::new();
         for column in &unbound_columns {
             match arguments[*column] {

@@ -10,8 +10,9 @@ use crate::{
 
 const VALUES: [Value; 3] = [0, 1, 2];
 
-fn hash(words: impl IntoIterator<Item = u64>) -> u64 {
-    words.into_iter().fold(1, |hash: u64, word| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)) >> 8
+fn hash(values: impl IntoIterator<Item = u64>) -> u64 {
+    values.into_iter().fold(1, |hash: u64, value| (hash ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
+        >> 8
 }
 
 /// Gives every symbol a random interpretation, and evaluates quantifiers by trying all values.
@@ -104,7 +105,10 @@ fn open_parameters(model: &Model, action: &Action) -> Vec<VariableId> {
 
 fn signature(model: &Model, action: &Action) -> String {
     let open = open_parameters(model, action);
-    let names = action.parameters.iter().map(|it| if open.contains(it) { "_" } else { &model.variables[*it].name });
+    let names = action
+        .parameters
+        .iter()
+        .map(|parameter| if open.contains(parameter) { "_" } else { &model.variables[*parameter].name });
     format!("{}({})", action.name, names.collect::<Vec<_>>().join(", "))
 }
 
@@ -133,7 +137,9 @@ fn steps_agree_with_a_naive_evaluation() {
             let result = state.step(&naive, position, &arguments);
             assert_eq!(result.err(), failing.map(|guard| guard.name.as_str()), "{name}, seed {seed}");
             if result.is_ok() {
-                let found = solutions.iter().find(|it| it.iter().all(|(at, value)| state.variables[*at] == *value));
+                let found = solutions
+                    .iter()
+                    .find(|solution| solution.iter().all(|(variable, value)| state.variables[*variable] == *value));
                 naive.update(&mut expected, action, found.expect("the open parameters satisfy the guards"));
                 performed.insert(name);
             }

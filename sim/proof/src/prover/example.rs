@@ -3,7 +3,7 @@
 //! An example begins in a state that satisfies all invariants. That state need not be reachable.
 
 use super::{
-    grounding::{Grounding, all, any, choice, fact, later_fact, not},
+    grounding::{Grounding, all, any, choice, fact, fact_after_action, not},
     smt::State,
     solver::Solver,
 };
@@ -14,7 +14,7 @@ pub struct Example<'a> {
     /// The goal that is false in the example.
     pub broken: Option<&'a Named>,
     /// The description of the example, for people to read.
-    pub words: String,
+    pub description: String,
 }
 
 /// Finds an example in which one of `goals` is false. `state` says where the goals are evaluated, such as in the
@@ -24,11 +24,11 @@ pub fn find<'a>(model: &Model, state: State, goals: &[&'a Named]) -> Result<Opti
         let grounding = build_query(model, sizes, state, goals);
         let mut solver = Solver::start()?;
         // The logic `QF_FD` makes z3 use its SAT solver.
-        solver.tell(&format!("(set-logic QF_FD) {}", grounding.text))?;
+        solver.send(&format!("(set-logic QF_FD) {}", grounding.text))?;
         if solver.is_satisfiable()? {
             let solution = Solution { model, truths: minimize(model, &grounding, &mut solver)?, grounding };
             let broken = goals.iter().copied().find(|goal| solution.truths.contains(&broken_proposition(goal)));
-            return Ok(Some(Example { broken, words: solution.describe(state, broken) }));
+            return Ok(Some(Example { broken, description: solution.describe(state, broken) }));
         }
     }
     Ok(None)
@@ -82,7 +82,7 @@ fn minimize(model: &Model, grounding: &Grounding, solver: &mut Solver) -> Result
     loop {
         let truths = solver.true_among(&grounding.propositions)?;
         let absent = any(facts.extract_if(.., |fact| !truths.contains(fact)));
-        solver.tell(&format!("(assert (not {absent})) (assert (not {}))", all(facts.clone())))?;
+        solver.send(&format!("(assert (not {absent})) (assert (not {}))", all(facts.clone())))?;
         if !solver.is_satisfiable()? {
             return Ok(truths);
         }
@@ -104,7 +104,7 @@ impl Solution<'_> {
             for tuple in self.grounding.tuples(&symbol.parameters) {
                 let sentence = self.sentence(id, &tuple);
                 let was_true = self.truths.contains(&fact(id, &tuple));
-                if is_updated && was_true != self.truths.contains(&later_fact(id, &tuple)) {
+                if is_updated && was_true != self.truths.contains(&fact_after_action(id, &tuple)) {
                     after.push(if was_true { format!("no longer: {sentence}") } else { sentence.clone() });
                 }
                 if let Some(sort) = symbol.result {
@@ -136,13 +136,14 @@ impl Solution<'_> {
     /// Whether the symbol is a fixed relation between numbers, or a constant number. Examples omit such symbols,
     /// because their meaning is obvious.
     fn is_arithmetic(&self, symbol: &Symbol) -> bool {
-        let mut sorts = symbol.parameters.iter().map(|it| self.model.variables[*it].sort).chain(symbol.result);
+        let mut sorts =
+            symbol.parameters.iter().map(|parameter| self.model.variables[*parameter].sort).chain(symbol.result);
         let is_function = symbol.result.is_some() && !symbol.parameters.is_empty();
         !symbol.is_state && !is_function && sorts.all(|sort| self.model.sorts[sort].is_ordered)
     }
 
     fn sentence(&self, symbol: SymbolId, tuple: &[usize]) -> String {
-        let sorts = self.model.symbols[symbol].parameters.iter().map(|it| self.model.variables[*it].sort);
+        let sorts = self.model.symbols[symbol].parameters.iter().map(|parameter| self.model.variables[*parameter].sort);
         self.model.sentence(symbol, &sorts.zip(tuple).map(|(sort, value)| self.name(sort, *value)).collect::<Vec<_>>())
     }
 

@@ -45,7 +45,9 @@ impl<'a> SortGraph<'a> {
             }
             Formula::Equal(..) | Formula::Less(..) | Formula::LessOrEqual(..) => {}
             Formula::Not(body) => self.add(body, !holds, state, outer),
-            Formula::And(parts) | Formula::Or(parts) => parts.iter().for_each(|it| self.add(it, holds, state, outer)),
+            Formula::And(parts) | Formula::Or(parts) => {
+                parts.iter().for_each(|part| self.add(part, holds, state, outer))
+            }
             Formula::Implies(premise, conclusion) => {
                 self.add(premise, !holds, state, outer);
                 self.add(conclusion, holds, state, outer);
@@ -71,6 +73,9 @@ impl<'a> SortGraph<'a> {
                 }
             }
         }
-        sorts.filter(|sort| self.edges.contains(&(*sort, *sort))).map(|it| self.model.sorts[it].name.as_str()).collect()
+        sorts
+            .filter(|sort| self.edges.contains(&(*sort, *sort)))
+            .map(|sort| self.model.sorts[sort].name.as_str())
+            .collect()
     }
 }

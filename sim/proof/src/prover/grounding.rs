@@ -41,7 +41,7 @@ pub fn fact(symbol: SymbolId, tuple: &[usize]) -> String {
 }
 
 /// Like [`fact`], but for the state after the action.
-pub fn later_fact(symbol: SymbolId, tuple: &[usize]) -> String {
+pub fn fact_after_action(symbol: SymbolId, tuple: &[usize]) -> String {
     format!("after.{}", fact(symbol, tuple))
 }
 
@@ -123,13 +123,18 @@ impl<'a> Grounding<'a> {
             for tuple in self.tuples(&self.model.symbols[relation].parameters) {
                 let mut holds = fact(relation, &tuple);
                 for update in action.updates_of(relation) {
-                    let applies = any(self.instances(&update.variables, |this| {
-                        let matches_tuple = this.satisfy(&update.arguments, &|values| (values == tuple).to_string());
-                        all(update.condition.iter().map(|it| this.formula(it, State::Current)).chain([matches_tuple]))
+                    let applies = any(self.instances(&update.variables, |grounding| {
+                        let matches_tuple =
+                            grounding.satisfy(&update.arguments, &|values| (values == tuple).to_string());
+                        all(update
+                            .condition
+                            .iter()
+                            .map(|condition| grounding.formula(condition, State::Current))
+                            .chain([matches_tuple]))
                     }));
                     holds = if update.adds { any([holds, applies]) } else { all([holds, not(&applies)]) };
                 }
-                self.define(later_fact(relation, &tuple), &holds);
+                self.define(fact_after_action(relation, &tuple), &holds);
             }
         }
     }
@@ -141,7 +146,7 @@ impl<'a> Grounding<'a> {
         match formula {
             Formula::Holds(relation, arguments) => self.satisfy(arguments, &|tuple| match state {
                 State::Initial if self.model.symbols[*relation].is_state => FALSE.to_owned(),
-                State::After(action) if action.changes(*relation) => later_fact(*relation, tuple),
+                State::After(action) if action.changes(*relation) => fact_after_action(*relation, tuple),
                 _ => fact(*relation, tuple),
             }),
             Formula::Equal(left, right) => compare(left, right, usize::eq),
@@ -154,8 +159,12 @@ impl<'a> Grounding<'a> {
                 FALSE => TRUE.to_owned(),
                 premise => any([not(premise), self.formula(conclusion, state)]),
             },
-            Formula::Forall(variables, body) => all(self.instances(variables, |this| this.formula(body, state))),
-            Formula::Exists(variables, body) => any(self.instances(variables, |this| this.formula(body, state))),
+            Formula::Forall(variables, body) => {
+                all(self.instances(variables, |grounding| grounding.formula(body, state)))
+            }
+            Formula::Exists(variables, body) => {
+                any(self.instances(variables, |grounding| grounding.formula(body, state)))
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Divides the proof into obligations, each of which is one question to the solver.
+//! Divides the proof into obligations, each of which is one query to the solver.
 
 use super::{
     fragment::{SortGraph, is_universal},
@@ -44,8 +44,11 @@ impl<'a> Obligation<'a> {
         if let Some(name) = goal.using.iter().find(|name| !known().any(|known| known.name == **name)) {
             return Err(format!("{} uses {name}, which is neither an invariant nor an earlier lemma", goal.name));
         }
-        let used = known()
-            .filter(|it| it.name == goal.name || goal.using.contains(&it.name) || is_universal(model, &it.formula));
+        let used = known().filter(|candidate| {
+            candidate.name == goal.name
+                || goal.using.contains(&candidate.name)
+                || is_universal(model, &candidate.formula)
+        });
         let guards = if let State::After(action) = state { &action.guards[..] } else { &[] };
         Ok(Self { model, assumptions: model.axioms.iter().chain(used).chain(guards).collect(), goal, state })
     }
@@ -71,16 +74,16 @@ impl<'a> Obligation<'a> {
     pub fn holds(&self) -> Result<bool, String> {
         self.require_decidable()?;
         let smt = Smt(self.model);
-        let mut question = smt.declarations();
+        let mut query = smt.declarations();
         if let State::After(action) = self.state {
-            question += &smt.effects(action);
+            query += &smt.effects(action);
         }
         for assumption in &self.assumptions {
-            question += &format!("(assert {})\n", smt.formula(&assumption.formula, State::Current));
+            query += &format!("(assert {})\n", smt.formula(&assumption.formula, State::Current));
         }
-        question += &format!("(assert (not {}))", smt.formula(&self.goal.formula, self.state));
+        query += &format!("(assert (not {}))", smt.formula(&self.goal.formula, self.state));
         let mut solver = Solver::start()?;
-        solver.tell(&question)?;
+        solver.send(&query)?;
         solver.is_satisfiable().map(|can_fail| !can_fail).map_err(|error| format!("{}: {error}", self.title()))
     }
 }

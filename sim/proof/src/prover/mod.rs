@@ -24,7 +24,11 @@ pub fn prove(model: &Model) -> Result<usize, String> {
         }
         let example = example::find(model, obligation.state, &[obligation.goal])?;
         let hint = "  There is no small counterexample. Does the `using` list lack an invariant or a lemma?\n";
-        Err(format!("NOT PROVED: {}\n{}", obligation.title(), example.as_ref().map_or(hint, |it| &it.words)))
+        Err(format!(
+            "NOT PROVED: {}\n{}",
+            obligation.title(),
+            example.as_ref().map_or(hint, |example| &example.description)
+        ))
     });
     proved.map(|proved| proved.len())
 }
@@ -39,21 +43,23 @@ pub fn show_actions_possible(model: &Model) -> Result<usize, String> {
 
 /// Shows for each guard that the proof fails without it. Returns the counterexamples.
 pub fn show_guards_needed(model: &Model) -> Result<Vec<String>, String> {
-    let guards: Vec<_> = model.actions.iter().flat_map(|it| it.guards.iter().map(move |guard| (it, guard))).collect();
+    let guards: Vec<_> =
+        model.actions.iter().flat_map(|action| action.guards.iter().map(move |guard| (action, guard))).collect();
     in_parallel(&guards, |(action, guard)| {
         let name = full_name(action, guard);
         let mut action = Action::clone(action);
         action.guards.retain(|other| other.name != guard.name);
         let goals: Vec<&Named> = affected_invariants(model, &action).collect();
         let example = example::find(model, State::After(&action), &goals)?;
-        let Some((broken, words)) = example.and_then(|example| Some((example.broken?, example.words))) else {
+        let Some((broken, description)) = example.and_then(|example| Some((example.broken?, example.description)))
+        else {
             return Err(format!("without {name}, there is no small counterexample. Is the guard needed?"));
         };
         // The model is translated for the solver in two ways: for proofs and for examples. Check that both agree.
         if Obligation::new(model, &model.lemmas, broken, State::After(&action))?.holds()? {
-            return Err(format!("without {name}, the proof succeeds despite this counterexample:\n{words}"));
+            return Err(format!("without {name}, the proof succeeds despite this counterexample:\n{description}"));
         }
-        Ok(format!("without {name}:\n{words}"))
+        Ok(format!("without {name}:\n{description}"))
     })
 }
 
@@ -77,8 +83,10 @@ fn full_name(action: &Action, guard: &Named) -> String {
 fn in_parallel<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> Result<R, String> + Sync) -> Result<Vec<R>, String> {
     let items_per_thread = items.len().div_ceil(thread::available_parallelism().map_or(1, NonZero::get)).max(1);
     let results: Vec<_> = thread::scope(|scope| {
-        let workers: Vec<_> =
-            items.chunks(items_per_thread).map(|it| scope.spawn(|| Vec::from_iter(it.iter().map(&job)))).collect();
+        let workers: Vec<_> = items
+            .chunks(items_per_thread)
+            .map(|chunk| scope.spawn(|| Vec::from_iter(chunk.iter().map(&job))))
+            .collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("no job panics")).collect()
     });
     let mut errors: Vec<String> = results.iter().filter_map(|result| result.as_ref().err().cloned()).collect();

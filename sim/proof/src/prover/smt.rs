@@ -53,9 +53,11 @@ impl Smt<'_> {
 
     fn effect(self, action: &Action, relation: SymbolId) -> String {
         let symbol = &self.0.symbols[relation];
-        let mut value = apply(&format!("now.{}", symbol.name), symbol.parameters.iter().map(|it| format!("x{it}")));
+        let mut value =
+            apply(&format!("now.{}", symbol.name), symbol.parameters.iter().map(|parameter| format!("x{parameter}")));
         for update in action.updates_of(relation) {
-            let mut applies = update.condition.as_ref().map_or("true".into(), |it| self.formula(it, State::Current));
+            let mut applies =
+                update.condition.as_ref().map_or("true".into(), |condition| self.formula(condition, State::Current));
             for (parameter, argument) in symbol.parameters.iter().zip(&update.arguments).rev() {
                 applies = match argument {
                     Term::Variable(quantified) if update.variables.contains(quantified) => {

@@ -1,4 +1,4 @@
-//! Runs the solver `z3` as a child process, sends it commands, and reads its answers.
+//! Runs the solver `z3` as a child process, sends it commands, and reads its responses.
 
 use std::{
     collections::BTreeSet,
@@ -30,23 +30,25 @@ impl Solver {
         let output = BufReader::new(process.stdout.take().expect("stdout is piped"));
         let mut solver = Self { process, input, output };
         // Make the solver exit on a command that it does not understand. By default it would skip the command.
-        solver.tell("(set-option :error-behavior immediate-exit)").map(|()| solver)
+        solver.send("(set-option :error-behavior immediate-exit)").map(|()| solver)
     }
 
-    pub fn tell(&mut self, commands: &str) -> Result<(), String> {
+    /// Sends commands that have no response.
+    pub fn send(&mut self, commands: &str) -> Result<(), String> {
         writeln!(self.input, "{commands}").map_err(|error| format!("cannot write to z3: {error}"))
     }
 
+    /// Sends a command and returns its response. An `echo` after the command marks where the response ends.
     fn send_request(&mut self, command: &str) -> Result<String, String> {
-        self.tell(&format!("{command} (echo \"end\")"))?;
-        let mut answer = String::new();
+        self.send(&format!("{command} (echo \"end\")"))?;
+        let mut response = String::new();
         for line in (&mut self.output).lines() {
             match line.map_err(|error| format!("cannot read from z3: {error}"))?.as_str() {
-                "end" | "\"end\"" => return Ok(answer),
-                line => answer += line,
+                "end" | "\"end\"" => return Ok(response),
+                line => response += line,
             }
         }
-        Err(format!("z3 has stopped: {answer}"))
+        Err(format!("z3 has stopped: {response}"))
     }
 
     /// Whether the assertions so far are satisfiable. Returns an error if the solver gives up.
@@ -57,14 +59,14 @@ impl Solver {
         {
             "sat" => Ok(true),
             "unsat" => Ok(false),
-            answer => Err(format!("z3 answers `{answer}`")),
+            response => Err(format!("z3 answers `{response}`")),
         }
     }
 
     /// The Boolean constants among `names` that are true in the last solution.
     pub fn true_among(&mut self, names: &[String]) -> Result<BTreeSet<String>, String> {
-        let answer = self.send_request(&format!("(get-value ({}))", names.join(" ")))?;
-        Ok(answer.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())
+        let response = self.send_request(&format!("(get-value ({}))", names.join(" ")))?;
+        Ok(response.split(['(', ')']).filter_map(|pair| pair.strip_suffix(" true")).map(str::to_owned).collect())
     }
 }
 

@@ -12,11 +12,14 @@ const LOCK: &str = r#"sort member: m, n
 
 /// The titles of the proof obligations of the model in `text`. Fails if an obligation is not decidable.
 fn titles(text: &str) -> Result<Vec<String>, String> {
-    obligations(&parse(text)?)?.iter().map(|it| it.require_decidable().map(|()| it.title())).collect()
+    obligations(&parse(text)?)?
+        .iter()
+        .map(|obligation| obligation.require_decidable().map(|()| obligation.title()))
+        .collect()
 }
 
 #[test]
-fn all_questions_about_the_protocol_are_decidable() {
+fn all_obligations_of_the_protocol_are_decidable() {
     assert!(titles(PROTOCOL).unwrap().contains(&"accept preserves ruled_out_views_lack_a_quorum".to_owned()));
 }
 

@@ -1,4 +1,4 @@
-//! Tests that traces and violations show the messages of etcd in words.
+//! Tests that traces and violations show etcd's messages as readable text, not in Rust's `Debug` notation.
 
 use super::world;
 use iosdb_gateway::messages::{
@@ -44,13 +44,13 @@ fn a_violation_stays_the_same_while_its_request_shrinks() {
 }
 
 #[test]
-fn a_trace_has_every_operation_and_none_in_the_notation_of_rust() {
+fn a_trace_has_every_operation_and_no_debug_notation() {
     check_traces(1);
 }
 
 #[test]
 #[ignore = "nightly"]
-fn a_trace_has_every_operation_and_none_in_the_notation_of_rust_in_many_seeds() {
+fn a_trace_has_every_operation_and_no_debug_notation_in_many_seeds() {
     check_traces(4);
 }
 
@@ -66,8 +66,8 @@ fn check_traces(seeds: u64) {
         let begun = events.iter().filter(|event| matches!(event, TraceEvent::OperationBegan { .. }));
         assert_eq!(begun.count() as u64, outcome.operations);
         for line in events.iter().map(TraceEvent::to_string) {
-            let signs = ["Some(", "Id(", "(\"the", " { ", "Request{", "Response{", ": [", "commit=42949"];
-            assert!(!signs.iter().any(|sign| line.contains(sign)), "seed {seed}: {line}");
+            let debug_fragments = ["Some(", "Id(", "(\"the", " { ", "Request{", "Response{", ": [", "commit=42949"];
+            assert!(!debug_fragments.iter().any(|fragment| line.contains(fragment)), "seed {seed}: {line}");
         }
     }
 }
