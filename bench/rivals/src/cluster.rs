@@ -83,21 +83,21 @@ impl Cluster {
         fill(|kind, clients, meter| target.clone().run_connection(0, kind, clients, meter)).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };
         if system == System::ZooKeeper {
-            for (load, length) in JIT_WARM_UP {
-                cluster.measure(load, length).await?;
+            for (load, duration) in JIT_WARM_UP {
+                cluster.measure(load, duration).await?;
             }
         }
         Ok(cluster)
     }
 
     /// Runs a load for the given time.
-    pub async fn measure(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
+    pub async fn measure(&self, load: Load, duration: Duration) -> Result<Metrics, BoxError> {
         match &self.clients {
-            Clients::IosBench(bench) => bench.run(load, length).await,
+            Clients::IosBench(bench) => bench.run(load, duration).await,
             Clients::Builtin(target) => {
                 let run_connection =
                     |number, kind, clients, meter| target.clone().run_connection(number, kind, clients, meter);
-                measure(load, length, &self.servers, run_connection).await
+                measure(load, duration, &self.servers, run_connection).await
             }
         }
     }
@@ -117,8 +117,8 @@ impl Target {
             Target::ZooKeeper(members) => {
                 wire::run_connection(members[number % members.len()], ZooKeeper(kind), clients, meter).await
             }
-            Target::Redis(at) => wire::run_connection(at, Redis(kind), clients, meter).await,
-            Target::Floor(at) => wire::run_connection(at, Floor, clients, meter).await,
+            Target::Redis(address) => wire::run_connection(address, Redis(kind), clients, meter).await,
+            Target::Floor(address) => wire::run_connection(address, Floor, clients, meter).await,
         }
     }
 }
@@ -150,12 +150,14 @@ pub async fn spawn_etcd(servers: &mut Servers, network: &mut Network) -> Result<
     let started_at = Instant::now();
     for (id, (peer, listen)) in peers.into_iter().enumerate() {
         let name = &format!("n{id}");
-        let [client_url, peer_url, listen_url] = [clients[id], peer, listen].map(|at| format!("{scheme}://{at}"));
+        let [client_url, peer_url, listen_url] =
+            [clients[id], peer, listen].map(|address| format!("{scheme}://{address}"));
         let mut command = vec!["etcd", "--name", name, "--data-dir", name, "--log-level", "error"];
         command.extend(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
         command.extend(["--listen-peer-urls", &listen_url, "--initial-advertise-peer-urls", &peer_url]);
         command.extend(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
-        // etcd keeps every version of a key, and by default refuses writes once its database reaches 2 GB.
+        // etcd keeps every version of a key, and by default rejects writes once its database reaches 2 GB. Allow 32
+        // GiB.
         command.extend(["--quota-backend-bytes", "34359738368"]);
         let tls_flags = network.certificates.as_ref().map(|certificates| certificates.etcd_flags(id));
         command.extend(tls_flags.iter().flatten().map(String::as_str));
@@ -215,7 +217,7 @@ async fn start_zookeeper(servers: &mut Servers, leader_only: bool) -> Result<(St
     let (leader, reply) = leader.await?;
     let version = reply.split_once("version: ").and_then(|(_, rest)| rest.split(['-', ',']).next()).unwrap_or_default();
     let mut addresses = members.map(|(_, client_address, ..)| client_address);
-    // The leader comes last, so that a single client talks to a follower, as two of three real ones do.
+    // The leader comes last, so that a single client connects to a follower, as two out of three real clients do.
     addresses.sort_by_key(|address| *address == leader);
     Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(if leader_only { vec![leader] } else { addresses.into() })))
 }
@@ -230,40 +232,40 @@ pub async fn exchange(member: SocketAddr, request: &str) -> Result<String, BoxEr
 }
 
 async fn start_redis(servers: &mut Servers) -> Result<(String, Target), BoxError> {
-    let at = free_address();
-    let port = at.port().to_string();
+    let address = free_address();
+    let port = address.port().to_string();
     let mut command = vec!["redis-server", "--port", &port, "--bind", "127.0.0.1"];
     command.extend(["--appendonly", "yes", "--appendfsync", "always"]);
     // No snapshots and no log rewrites during the measurement.
     command.extend(["--save", "", "--auto-aof-rewrite-percentage", "0"]);
     servers.start(&command)?;
     let version = version("redis-server", "v=").await?;
-    Ok((format!("Redis {version}, one node"), Target::Redis(at)))
+    Ok((format!("Redis {version}, one node"), Target::Redis(address)))
 }
 
 /// Starts the baseline of [`crate::floor`]: three processes that only copy and sync every write.
 async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError> {
-    let program = env::current_exe()?;
-    let program = program.to_str().ok_or("the path of this program is not UTF-8")?;
+    let binary = env::current_exe()?;
+    let binary = binary.to_str().ok_or("the path of this program is not UTF-8")?;
     let leader = free_address();
     let first = free_address();
     let second = free_address();
-    for at in [first, second] {
-        servers.start(&[program, "floor", "--listen", &at.to_string(), "--log", &format!("{}", at.port())])?;
+    for address in [first, second] {
+        servers.start(&[binary, "floor", "--listen", &address.to_string(), "--log", &format!("{}", address.port())])?;
     }
-    for at in [first, second] {
-        servers.wait_for(async || TcpStream::connect(at).await.ok()).await?;
+    for address in [first, second] {
+        servers.wait_for(async || TcpStream::connect(address).await.ok()).await?;
     }
     let followers = format!("{first},{second}");
-    let at = leader.to_string();
-    servers.start(&[program, "floor", "--listen", &at, "--log", "leader", "--followers", &followers])?;
+    let leader_address = leader.to_string();
+    servers.start(&[binary, "floor", "--listen", &leader_address, "--log", "leader", "--followers", &followers])?;
     Ok(("the floor".to_owned(), Target::Floor(leader)))
 }
 
-/// The word after `marker` in the version output of a program.
-async fn version(program: &str, marker: &str) -> Result<String, BoxError> {
-    let output = Command::new(program).arg("--version").output().await;
-    let output = output.map_err(|error| format!("cannot run {program}: {error}"))?;
+/// Runs `binary --version`, and returns the word that follows `marker` in the output.
+async fn version(binary: &str, marker: &str) -> Result<String, BoxError> {
+    let output = Command::new(binary).arg("--version").output().await;
+    let output = output.map_err(|error| format!("cannot run {binary}: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.split_once(marker).and_then(|(_, rest)| rest.split_whitespace().next());
     Ok(version.unwrap_or_default().to_owned())

@@ -115,9 +115,9 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
             for (_, cluster) in run_order {
                 Command::new("sync").arg("--file-system").arg(&options.data).status().await?;
                 let title = cluster.title.clone();
-                let length = Duration::from_secs(options.seconds);
+                let duration = Duration::from_secs(options.seconds);
                 let (metrics, bytes_per_second) =
-                    tokio::join!(cluster.measure(*load, length), disk.bytes_written_per_second(length));
+                    tokio::join!(cluster.measure(*load, duration), disk.bytes_written_per_second(duration));
                 match metrics {
                     Ok(metrics) => {
                         eprintln!("{load}, round {round}: {title}: {:.0} operations/s", metrics.per_second);

@@ -23,17 +23,18 @@ impl Disk {
         Ok(Self { stat_path: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
     }
 
-    /// Waits for the warm-up, and measures for `length`. Returns the bytes written per second, or `None` for a file
+    /// Waits for the warm-up, and measures for `duration`. Returns the bytes written per second, or `None` for a file
     /// system that is not backed by a disk of its own.
-    pub async fn bytes_written_per_second(&self, length: Duration) -> Option<f64> {
+    pub async fn bytes_written_per_second(&self, duration: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
         let before = self.bytes_written()?;
-        sleep(length).await;
-        Some((self.bytes_written()? - before) / length.as_secs_f64())
+        sleep(duration).await;
+        Some((self.bytes_written()? - before) / duration.as_secs_f64())
     }
 
     /// The bytes that all programs have written to this disk so far.
     pub fn bytes_written(&self) -> Option<f64> {
+        // The seventh field of the file is the number of sectors written.
         let sectors: f64 = fs::read_to_string(&self.stat_path).ok()?.split_whitespace().nth(6)?.parse().ok()?;
         Some(sectors * SECTOR_SIZE)
     }

@@ -5,7 +5,7 @@
 //! of the floor.
 //!
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends the batch to both followers,
-//! writes and syncs its own log, waits until one follower has synced the batch too, and answers.
+//! writes and syncs its own log, waits until one follower has synced the batch too, and responds.
 
 use crate::BoxError;
 use rustix::{
@@ -22,7 +22,7 @@ use std::{
 
 /// The size of a request in bytes: 16 for the key, 64 for the value, and 8 for the request number.
 pub const REQUEST_SIZE: usize = 88;
-/// The size of an answer in bytes. An answer repeats the start of its request.
+/// The size of a response in bytes. A response repeats the start of its request.
 pub const RESPONSE_SIZE: usize = 16;
 /// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update the file's
 /// length. Writing wraps around at the end.
@@ -62,7 +62,7 @@ fn is_read_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
 /// Runs the leader, which serves clients on `listen` and replicates to `followers`.
 pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
     let mut log = Log::create(log)?;
-    let mut followers = followers.iter().map(|at| Follower::connect(*at)).collect::<Result<Vec<_>, _>>()?;
+    let mut followers = followers.iter().map(|address| Follower::connect(*address)).collect::<Result<Vec<_>, _>>()?;
     let mut clients = Clients::listen(listen)?;
     let mut batch = Vec::new();
     loop {
@@ -94,8 +94,8 @@ struct Follower {
 }
 
 impl Follower {
-    fn connect(at: SocketAddr) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(at)?;
+    fn connect(address: SocketAddr) -> std::io::Result<Self> {
+        let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, unacked_batches: 0 })
     }
@@ -124,13 +124,13 @@ struct Clients {
     events: Vec<epoll::Event>,
     /// The clients in the order of their requests, each with the number of bytes that it sent.
     senders: Vec<(usize, usize)>,
-    answers: Vec<u8>,
+    responses: Vec<u8>,
     buffer: Vec<u8>,
 }
 
 impl Clients {
-    fn listen(at: SocketAddr) -> Result<Self, BoxError> {
-        let listener = TcpListener::bind(at)?;
+    fn listen(address: SocketAddr) -> Result<Self, BoxError> {
+        let listener = TcpListener::bind(address)?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         epoll::add(&epoll, &listener, epoll::EventData::new_u64(LISTENER_TOKEN), epoll::EventFlags::IN)?;
         Ok(Self {
@@ -139,7 +139,7 @@ impl Clients {
             streams: Vec::new(),
             events: Vec::with_capacity(1024),
             senders: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             buffer: vec![0; REQUESTS_PER_READ_MAX * REQUEST_SIZE],
         })
     }
@@ -171,16 +171,16 @@ impl Clients {
         Ok(())
     }
 
-    /// Answers all requests of the batch, with one write for each connection.
+    /// Responds to all requests of the batch, with one write for each connection.
     fn respond(&mut self, mut batch: &[u8]) -> Result<(), BoxError> {
         for (client, length) in &self.senders {
             let (requests, rest) = batch.split_at(*length);
             batch = rest;
-            self.answers.clear();
-            requests.chunks(REQUEST_SIZE).for_each(|request| self.answers.extend(&request[..RESPONSE_SIZE]));
+            self.responses.clear();
+            requests.chunks(REQUEST_SIZE).for_each(|request| self.responses.extend(&request[..RESPONSE_SIZE]));
             let stream = self.streams[*client].as_mut().expect("the sender of a request is still connected");
             // Errors are ignored: a closed connection is detected at its next epoll event.
-            let _ = stream.write_all(&self.answers);
+            let _ = stream.write_all(&self.responses);
         }
         Ok(())
     }

@@ -12,19 +12,19 @@ use tokio::{process::Command, time::Instant};
 
 /// The load generator (`ios bench run`), and the addresses of the members that it measures.
 pub struct Bench {
-    program: String,
+    binary: String,
     endpoints: String,
     /// The addresses of the members' etcd API.
     pub etcd: [SocketAddr; 3],
 }
 
-/// Starts three members, and waits until they take a write.
-pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
-    let members = spawn(servers, program, preset, &mut Network::default()).await?;
+/// Starts three members, and waits until they accept a write.
+pub async fn start(servers: &mut Servers, binary: &Path, preset: &str) -> Result<Bench, BoxError> {
+    let members = spawn(servers, binary, preset, &mut Network::default()).await?;
     let endpoints = members.native.map(|client| client.to_string()).join(",");
-    let bench = Bench { program: absolute(program)?, endpoints, etcd: members.etcd };
+    let bench = Bench { binary: absolute(binary)?, endpoints, etcd: members.etcd };
     let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
-    servers.wait_for(async || run_ios(&bench.program, &first_put).await.ok()).await?;
+    servers.wait_for(async || run_ios(&bench.binary, &first_put).await.ok()).await?;
     Ok(bench)
 }
 
@@ -32,12 +32,12 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
 /// addresses replaced by free ones.
 pub async fn spawn(
     servers: &mut Servers,
-    program: &Path,
+    binary: &Path,
     preset: &str,
     network: &mut Network,
 ) -> Result<Members, BoxError> {
-    let program = absolute(program)?;
-    let example = run_ios(&program, &["config", "example", "--preset", preset]).await?;
+    let binary = absolute(binary)?;
+    let example = run_ios(&binary, &["config", "example", "--preset", preset]).await?;
     let mut configuration = example.split("[[member]]").next().unwrap_or_default().to_owned();
     let members = [0, 1, 2].map(|id| (id, free_address(), free_address()));
     for (id, client, etcd) in members {
@@ -54,22 +54,22 @@ pub async fn spawn(
         let data = format!("n{id}");
         let id = id.to_string();
         let identity = ["--id", &id, "--data", &data, "--config", "ios.toml"];
-        servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
+        servers.start(&[&[&binary, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
     }
     Ok(Members { native: members.map(|(_, client, _)| client), etcd: members.map(|(.., etcd)| etcd), started_at })
 }
 
 /// Makes certificates for three members on loopback, for root and for `user`.
-pub async fn issue_certificates(program: &Path, user: &str) -> Result<Certificates, BoxError> {
-    let program = absolute(program)?;
+pub async fn issue_certificates(binary: &Path, user: &str) -> Result<Certificates, BoxError> {
+    let binary = absolute(binary)?;
     let dir = tempfile::tempdir()?;
     let root = absolute(dir.path())?;
     let file = format!("{root}/ios.toml");
     let directory = format!("{root}/tls");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:710{id}\"\nclient = \"127.0.0.1:720{id}\"\n");
     fs::write(&file, [0, 1, 2].map(member).concat())?;
-    let ios_settings = run_ios(&program, &["tls", "init", "--config", &file, "--dir", &directory]).await?;
-    run_ios(&program, &["tls", "issue", user, "--dir", &directory]).await?;
+    let ios_settings = run_ios(&binary, &["tls", "init", "--config", &file, "--dir", &directory]).await?;
+    run_ios(&binary, &["tls", "issue", user, "--dir", &directory]).await?;
     Ok(Certificates { dir, ios_settings })
 }
 
@@ -80,15 +80,15 @@ fn absolute(path: &Path) -> Result<String, BoxError> {
 
 impl Bench {
     /// Measures one load.
-    pub async fn run(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
+    pub async fn run(&self, load: Load, duration: Duration) -> Result<Metrics, BoxError> {
         let read_percent = if load.kind == RequestKind::Get { "100" } else { "0" };
         let [clients, connections] = [load.clients, load.connections].map(|number| number.to_string());
-        let seconds = length.as_secs().to_string();
+        let seconds = duration.as_secs().to_string();
         let warm_up = format!("{}s", WARM_UP.as_secs());
         let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", read_percent];
         command.extend(["--clients", &clients, "--connections", &connections]);
         command.extend(["--seconds", &seconds, "--warm-up", &warm_up]);
-        let report: Value = serde_json::from_str(&run_ios(&self.program, &command).await?)?;
+        let report: Value = serde_json::from_str(&run_ios(&self.binary, &command).await?)?;
         let failed = report["not_done"].as_u64().unwrap_or(0) + report["unknown"].as_u64().unwrap_or(0);
         if failed > 0 {
             return Err(
@@ -108,11 +108,11 @@ impl Bench {
 }
 
 /// Runs `ios` and returns its output.
-async fn run_ios(program: &str, arguments: &[&str]) -> Result<String, BoxError> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await?;
+async fn run_ios(binary: &str, arguments: &[&str]) -> Result<String, BoxError> {
+    let output = Command::new(binary).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await?;
     if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(format!("ios {}: {}", arguments[0], why.trim()).into());
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        return Err(format!("ios {}: {}", arguments[0], stderr.trim()).into());
     }
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -1,6 +1,6 @@
 //! Defines the benchmark's workloads, and measures them. The rules are those of `ios bench run`: a closed loop, in
-//! which each client waits for an answer before it sends the next request. Latency covers all requests started during
-//! the measurement; throughput counts the answers received during the measurement.
+//! which each client waits for a response before it sends the next request. Latency covers all requests started during
+//! the measurement; throughput counts the responses received during the measurement.
 
 use crate::{
     BoxError,
@@ -24,7 +24,7 @@ pub const KEYS: u64 = 10_000;
 pub const VALUE: [u8; 64] = [b'v'; 64];
 /// Warm-up time before the measurement.
 pub const WARM_UP: Duration = Duration::from_secs(1);
-/// How long to wait for outstanding answers after the measurement has ended.
+/// How long to wait for outstanding responses after the measurement has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of clients that together write every key once, before the measurement. They share one connection.
 const FILL_CLIENTS: u32 = 64;
@@ -81,7 +81,7 @@ impl fmt::Display for Load {
 /// The results of one run. Times are in microseconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Metrics {
-    /// Answered requests per second.
+    /// Completed requests per second.
     pub per_second: f64,
     /// The median latency.
     pub p50_us: f64,
@@ -98,7 +98,7 @@ pub fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(100, 600_000_000_000, 3).expect("the bounds are valid")
 }
 
-/// Hands out keys and records answers. All clients of a run share it.
+/// Hands out keys and records responses. All clients of a run share it.
 #[derive(Clone)]
 pub struct Meter(Arc<Mutex<MeterState>>);
 
@@ -113,11 +113,11 @@ struct MeterState {
 }
 
 impl Meter {
-    fn new(keys_to_fill: std::ops::Range<u64>, starts_at: Instant, length: Duration) -> Self {
+    fn new(keys_to_fill: std::ops::Range<u64>, starts_at: Instant, duration: Duration) -> Self {
         Self(Arc::new(Mutex::new(MeterState {
             keys_to_fill,
             starts_at,
-            ends_at: starts_at + length,
+            ends_at: starts_at + duration,
             latencies: latency_histogram(),
             response_count: 0,
         })))
@@ -129,7 +129,7 @@ impl Meter {
         state.keys_to_fill.next().or_else(|| (now < state.ends_at).then(|| fastrand::u64(0..KEYS)))
     }
 
-    /// Records an answer.
+    /// Records a response to a request that was sent at `started_at`.
     pub fn record_response(&self, started_at: Instant, now: Instant) {
         let mut state = self.state();
         let window = state.starts_at..state.ends_at;
@@ -161,7 +161,7 @@ pub async fn fill<P: Future<Output = Result<(), BoxError>>>(
 /// Measures one load. `run_connection` runs all clients of the connection with the given number.
 pub async fn measure<P>(
     load: Load,
-    length: Duration,
+    duration: Duration,
     servers: &Servers,
     run_connection: impl Fn(usize, RequestKind, u32, Meter) -> P,
 ) -> Result<Metrics, BoxError>
@@ -169,7 +169,7 @@ where
     P: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
     let starts_at = Instant::now() + WARM_UP;
-    let meter = Meter::new(0..0, starts_at, length);
+    let meter = Meter::new(0..0, starts_at, duration);
     let mut connections = JoinSet::new();
     for number in 0..load.connections {
         let clients = load.clients / load.connections + u32::from(number < load.clients % load.connections);
@@ -177,11 +177,11 @@ where
     }
     sleep_until(starts_at).await;
     let before = [servers.usage()?.cpu_us, cpu_time_us("self")?];
-    sleep_until(starts_at + length).await;
+    sleep_until(starts_at + duration).await;
     let after = [servers.usage()?.cpu_us, cpu_time_us("self")?];
     let join_all = async {
-        while let Some(ended) = connections.join_next().await {
-            ended??;
+        while let Some(joined) = connections.join_next().await {
+            joined??;
         }
         Ok::<(), BoxError>(())
     };
@@ -192,7 +192,7 @@ where
     }
     let response_count = state.response_count as f64;
     Ok(Metrics {
-        per_second: response_count / length.as_secs_f64(),
+        per_second: response_count / duration.as_secs_f64(),
         p50_us: state.latencies.value_at_quantile(0.5) as f64 / 1000.0,
         p99_us: state.latencies.value_at_quantile(0.99) as f64 / 1000.0,
         servers_cpu_us: (after[0] - before[0]) as f64 / response_count,

@@ -12,7 +12,7 @@ use std::{
 use tempfile::TempDir;
 use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 
-/// The most pieces under way in one direction of a connection. Beyond it, the sender has to wait.
+/// The maximum number of chunks in flight in one direction of a connection. Beyond it, the sender has to wait.
 const CHUNKS_MAX: usize = 4096;
 
 /// By how many nanoseconds the relays have exceeded their delay.
@@ -39,7 +39,8 @@ impl Network {
         Self { certificates, round_trip, relays: JoinSet::new() }
     }
 
-    /// For a new member: the address that the other members connect to, and the one that it listens at.
+    /// Allocates the peer addresses of a new member: the one that the other members connect to, and the one that the
+    /// member listens on. They differ if a relay adds a delay between them.
     pub async fn peer_addresses(&mut self) -> Result<(SocketAddr, SocketAddr), BoxError> {
         let listen = free_address();
         if self.round_trip.is_zero() {
@@ -57,6 +58,7 @@ pub fn lateness_ms() -> Option<[f64; 2]> {
     (!lateness.is_empty()).then(|| [0.5, 0.99].map(|quantile| lateness.value_at_quantile(quantile) as f64 / 1e6))
 }
 
+/// Forwards every connection to `member`, with `delay` added in each direction.
 async fn relay(listener: TcpListener, member: SocketAddr, delay: Duration) -> io::Result<()> {
     loop {
         let caller = listener.accept().await?.0.into_std()?;
@@ -69,11 +71,11 @@ async fn relay(listener: TcpListener, member: SocketAddr, delay: Duration) -> io
     }
 }
 
-/// Starts two threads, which end with the connection.
+/// Starts a reader thread and a writer thread, which exit when the connection closes.
 #[expect(clippy::disallowed_methods, reason = "tokio has coarse timers, and its thread is busy with the load")]
 fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
-    let (sender, pieces) = mpsc::sync_channel(CHUNKS_MAX);
+    let (sender, chunks) = mpsc::sync_channel(CHUNKS_MAX);
     thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
@@ -83,10 +85,10 @@ fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> i
         }
     });
     thread::spawn(move || {
-        for (due_at, piece) in pieces {
+        for (due_at, chunk) in chunks {
             thread::sleep(due_at.duration_since(Instant::now()));
             let lateness = due_at.elapsed().as_nanos() as u64;
-            to.write_all(&piece)?;
+            to.write_all(&chunk)?;
             LATENESS.lock().expect("no thread panics while it holds this lock").saturating_record(lateness);
         }
         to.shutdown(Shutdown::Write)
@@ -94,11 +96,11 @@ fn copy_with_delay(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> i
     Ok(())
 }
 
-/// The files of `ios tls init`. Both systems use the same.
+/// The files that `ios tls init` creates. Ios and etcd use the same files.
 pub struct Certificates {
     /// The parent of the directory `tls`.
     pub dir: TempDir,
-    /// The table `[tls]`.
+    /// The `[tls]` table for the configuration file of Ios.
     pub ios_settings: String,
 }
 
@@ -109,7 +111,7 @@ impl Certificates {
     }
 
     pub fn etcd_flags(&self, id: usize) -> Vec<String> {
-        // The JSON gateway would try for ever to connect with the member's certificate, which is not valid for clients.
+        // The JSON gateway would try forever to connect with the member's certificate, which is not valid for clients.
         let mut flags = vec!["--enable-grpc-gateway=false".to_owned()];
         // On a TLS port that also serves HTTP, etcd uses a slower gRPC server.
         flags.push(format!("--listen-client-http-urls=https://{}", free_address()));
@@ -136,7 +138,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn relay_delays_both_directions_and_passes_the_end_on() {
+    async fn relay_delays_both_directions_and_forwards_the_close() {
         let round_trip = Duration::from_millis(30);
         let mut network = Network::new(None, round_trip);
         let (advertised, listen) = network.peer_addresses().await.unwrap();
@@ -148,8 +150,8 @@ mod tests {
         let byte = callee.read_u8().await.unwrap();
         callee.write_u8(byte).await.unwrap();
         drop(callee);
-        let mut answer = Vec::new();
-        caller.read_to_end(&mut answer).await.unwrap();
-        assert!(answer == [7] && started_at.elapsed() >= round_trip);
+        let mut response = Vec::new();
+        caller.read_to_end(&mut response).await.unwrap();
+        assert!(response == [7] && started_at.elapsed() >= round_trip);
     }
 }

@@ -131,8 +131,8 @@ pub fn format_rounded(number: f64, digits: i32) -> String {
     let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);
     let integer_len = text.find('.').unwrap_or(text.len());
     let mut grouped = String::new();
-    for (at, digit) in text.char_indices() {
-        if at > 0 && at < integer_len && (integer_len - at) % 3 == 0 {
+    for (position, digit) in text.char_indices() {
+        if position > 0 && position < integer_len && (integer_len - position) % 3 == 0 {
             grouped.push(',');
         }
         grouped.push(digit);

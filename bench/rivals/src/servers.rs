@@ -111,12 +111,12 @@ impl Servers {
         self.path(&format!("server-{number}.log"))
     }
 
-    /// Retries `poll` until it returns an answer.
+    /// Retries `poll` until it returns a value. Fails if a server exits, or after [`START_TIMEOUT`].
     pub async fn wait_for<T>(&mut self, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T, BoxError> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            if let Some(answer) = poll().await {
-                return Ok(answer);
+            if let Some(value) = poll().await {
+                return Ok(value);
             }
             let mut exited = None;
             for (number, process) in self.processes.iter_mut().enumerate() {
@@ -182,7 +182,8 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 /// A free local address. Its port is below the ephemeral range, so that no outgoing connection takes the port before
-/// the server binds it. Ports are handed out in order, so that two servers that have yet to start never get the same.
+/// the server binds it. Ports are handed out in order, so that two servers that have not started yet never get the same
+/// port.
 pub fn free_address() -> SocketAddr {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| fastrand::u16(..22_000).into());
     loop {

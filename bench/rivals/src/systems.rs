@@ -35,9 +35,9 @@ pub const ALL: [(&str, System); 8] = [
 impl System {
     /// The Debian package that this system needs, if it is not installed.
     pub fn missing_package(self) -> Option<&'static str> {
-        let is_installed = |program: &str| {
+        let is_installed = |binary: &str| {
             let directories = env::var_os("PATH").unwrap_or_default();
-            env::split_paths(&directories).any(|dir| dir.join(program).is_file())
+            env::split_paths(&directories).any(|dir| dir.join(binary).is_file())
         };
         match self {
             System::Etcd if !is_installed("etcd") => Some("etcd-server"),

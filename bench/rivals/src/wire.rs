@@ -1,6 +1,6 @@
-//! A load generator for stores that have a simple binary or text protocol and answer requests in order.
+//! A load generator for stores that have a simple binary or text protocol and respond to requests in order.
 //!
-//! One task runs all clients of a connection, as in `ios bench`. Answers that arrive together are read together, and
+//! One task runs all clients of a connection, as in `ios bench`. Responses that arrive together are read together, and
 //! the clients that got them send their next requests in one write.
 
 use crate::{
@@ -16,7 +16,7 @@ use tokio::{
 
 /// The protocol of a store.
 pub trait Protocol: Send + Sync {
-    /// Bytes to send before the first request, if any. The store answers them with one length-prefixed frame.
+    /// Bytes to send before the first request, if any. The store responds with one length-prefixed frame.
     fn handshake(&self) -> Vec<u8> {
         Vec::new()
     }
@@ -24,7 +24,7 @@ pub trait Protocol: Send + Sync {
     /// Appends a request for a key.
     fn push_request(&mut self, key: u64, out: &mut Vec<u8>);
 
-    /// The length of the first answer in `bytes`, or `None` if it is incomplete.
+    /// The length of the first response in `bytes`, or `None` if it is incomplete.
     fn response_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
 
     /// Bytes to send at the end, if any. The store then closes the connection.
@@ -35,12 +35,12 @@ pub trait Protocol: Send + Sync {
 
 /// Runs `clients` clients on one connection.
 pub async fn run_connection(
-    at: SocketAddr,
+    address: SocketAddr,
     mut protocol: impl Protocol,
     clients: u32,
     meter: Meter,
 ) -> Result<(), BoxError> {
-    let mut stream = TcpStream::connect(at).await?;
+    let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     perform_handshake(&mut stream, &protocol).await?;
     // The start times of the requests in flight.
@@ -117,7 +117,7 @@ impl Protocol for Redis {
     }
 }
 
-/// The protocol of the minimal server in [`crate::floor`]: requests of 88 bytes, answers of 16 bytes.
+/// The protocol of the minimal server in [`crate::floor`]: requests of 88 bytes, responses of 16 bytes.
 pub struct Floor;
 
 impl Protocol for Floor {
@@ -147,7 +147,7 @@ mod opcode {
 const SESSION_TIMEOUT_MS: i32 = 20_000;
 
 impl ZooKeeper {
-    /// Appends a request. Its id (`xid`) is always 1: answers come in order, so matching them needs no id.
+    /// Appends a request. Its id (`xid`) is always 1: responses arrive in order, so matching them needs no id.
     fn request(operation: i32, payload: &[&[u8]], out: &mut Vec<u8>) {
         let length = 8 + payload.iter().map(|part| part.len()).sum::<usize>();
         out.extend((length as i32).to_be_bytes());
@@ -158,7 +158,9 @@ impl ZooKeeper {
 
     /// The length of the first frame, or `None` if it is incomplete. Fails if the frame reports an error.
     fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        let i32_at = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
+        let i32_at = |offset| {
+            bytes.get(offset..offset + 4).map(|field| i32::from_be_bytes(field.try_into().expect("four bytes")))
+        };
         let (Some(length), Some(error)) = (i32_at(0), i32_at(16)) else { return Ok(None) };
         if error != 0 {
             return Err(format!("ZooKeeper answers with error {error}").into());

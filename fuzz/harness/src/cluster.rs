@@ -14,13 +14,13 @@ pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 /// The configuration of a member. Snapshots are frequent, and journal segments are so small that a few dozen records
 /// fill one.
 pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
-    let draft = ConfigurationSpec {
+    let spec = ConfigurationSpec {
         members: (0..member_count).map(NodeId).collect(),
         window: 4,
         history_bytes: 256 << 20,
         ..Default::default()
     };
-    let configuration = Configuration::new(draft).expect("a legal configuration");
+    let configuration = Configuration::new(spec).expect("a legal configuration");
     let journal = JournalOptions { segment_bytes: 24 << 10, segment_records: 16, seal, ..JournalOptions::default() };
     let options =
         Options { max_batch_bytes: 4 << 10, snapshot_interval: 4, snapshot_block: 256, journal, ..Options::default() };

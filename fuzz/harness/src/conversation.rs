@@ -32,8 +32,8 @@ const FOLLOWER: NodeId = NodeId(1);
 const OTHER_FOLLOWER: NodeId = NodeId(2);
 const CLIENT: ConnectionId = ConnectionId(1);
 
-/// A node must not panic on any message, and each message that it sends must fit into a frame. The node may stop
-/// itself, for example because a peer lies about commits or its own disk refuses an operation.
+/// A node must not panic on any message, and each message that it sends must fit into a frame. The node may halt, for
+/// example because a peer lies about commits or a disk operation fails.
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
     let (id, others) = roles(*role);
@@ -159,10 +159,10 @@ fn client_requests() -> Vec<u8> {
     let sequence = Sequence(3);
     let acked = Sequence(2);
     let bootstrapped = config(0, MEMBERS, Seal::Lazy).configuration;
-    let draft = ConfigurationSpec { window: 2, ..bootstrapped.spec().clone() };
+    let spec = ConfigurationSpec { window: 2, ..bootstrapped.spec().clone() };
     let disks: Vec<DataDirectoryId> = (1..=bootstrapped.members().len() as u128).map(DataDirectoryId).collect();
     let addresses = vec![Default::default(); disks.len()];
-    let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) };
+    let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), spec) };
     let requests = [
         ClientRequest::new(1, Body::Hello),
         ClientRequest::new(2, Body::Register),

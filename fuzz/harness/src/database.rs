@@ -1,5 +1,7 @@
-//! The files of etcd. They are mostly zeros, on which mutations would be wasted. So in an input, the byte [`RUN`]
-//! and a count stand for that many words of zeros. With the count 0, they stand for the byte itself.
+//! Fuzzes the readers of etcd's database and WAL files.
+//!
+//! These files consist mostly of zeros, on which mutations would be wasted. So an input is run-length encoded: the byte
+//! [`RUN`] followed by a count stands for that many 8-byte words of zeros, or for the byte itself if the count is 0.
 
 use crate::snapshot::{empty_machine, take_snapshot};
 use iosdb_core::{
@@ -13,6 +15,8 @@ use std::io::Cursor;
 
 const RUN: u8 = 0xfd;
 
+/// The readers must not panic on any file. A state that was imported from etcd must survive an export and a second
+/// import, and must pass the store's audit.
 pub fn etcd_database(input: &[u8]) {
     let file = expand(input);
     _ = Wal::default().read(&file[..]);
@@ -27,7 +31,7 @@ pub fn etcd_database(input: &[u8]) {
     }
 }
 
-/// Goes on after a wrong checksum, because the database of a member has none.
+/// Reads a database. A wrong checksum is ignored, because a database that is copied from an etcd member has none.
 fn read(file: &[u8]) -> Result<State, DatabaseError> {
     let mut database = Database::open(Cursor::new(file))?;
     _ = database.verify();
@@ -42,6 +46,7 @@ fn write(machine: &mut Machine<Store>) -> Vec<u8> {
     [layout.first_pages, pages.concat(), last_pages].concat()
 }
 
+/// Decodes the run-length encoding of an input.
 fn expand(input: &[u8]) -> Vec<u8> {
     let mut file = Vec::new();
     let mut bytes = input.iter().copied();
@@ -51,11 +56,12 @@ fn expand(input: &[u8]) -> Vec<u8> {
             Some(words) => file.extend(vec![0; 8 * usize::from(words)]),
         }
     }
-    // A mutation that removes bytes should not always end as a file that is cut off.
+    // Pad the file, so that a mutation that removes bytes does not always produce a truncated file.
     [file, vec![0; 4096]].concat()
 }
 
-fn shrink(mut file: &[u8]) -> Vec<u8> {
+/// The inverse of [`expand`].
+fn compress(mut file: &[u8]) -> Vec<u8> {
     let mut input = Vec::new();
     while let Some(&byte) = file.first() {
         let words = file.iter().take(8 * 255).take_while(|byte| **byte == 0).count() / 8;
@@ -65,7 +71,7 @@ fn shrink(mut file: &[u8]) -> Vec<u8> {
     input
 }
 
-/// Snapshots of Ios. The corpus also has files that etcd 3.5 wrote.
+/// Sample inputs: databases that Ios exports. The corpus also has files that etcd 3.5 wrote.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut machine = empty_machine();
     let store = machine.service_mut();
@@ -77,7 +83,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         let metadata = Metadata { created: Revision(2), modified: revision, version: 3, lease };
         store.load_entry(Pair { key, value: &[0; 12_000], metadata }, &Default::default()).expect("a valid entry");
     }
-    vec![("empty", shrink(&write(&mut empty_machine()))), ("full", shrink(&write(&mut machine)))]
+    vec![("empty", compress(&write(&mut empty_machine()))), ("full", compress(&write(&mut machine)))]
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl Directory {
         for (id, file) in &self.files {
             input.extend([0, file_number(*id)]);
             input.extend((file.bytes.len() as u32).to_le_bytes());
-            for run in runs(&file.bytes) {
+            for run in non_zero_ranges(&file.bytes) {
                 input.push(1);
                 input.extend((run.start as u32).to_le_bytes());
                 input.extend((run.len() as u16).to_le_bytes());
@@ -131,7 +131,7 @@ impl Directory {
         DiskResult::Done
     }
 
-    /// Mutable access to the contents of every file, so that the caller can damage them.
+    /// Mutable access to the contents of every file, so that the caller can corrupt them.
     pub fn contents(&mut self) -> impl Iterator<Item = (FileId, &mut Vec<u8>)> {
         self.files.iter_mut().map(|(id, file)| (*id, &mut file.bytes))
     }
@@ -180,12 +180,14 @@ fn file_number(id: FileId) -> u8 {
 }
 
 /// The ranges of non-zero bytes. Ranges separated by only a few zeros are merged.
-fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
+fn non_zero_ranges(bytes: &[u8]) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
-    for at in (0..bytes.len()).filter(|at| bytes[*at] != 0) {
+    for offset in (0..bytes.len()).filter(|offset| bytes[*offset] != 0) {
         match runs.last_mut() {
-            Some(run) if at - run.end < ZERO_GAP_MIN && at + 1 - run.start <= usize::from(u16::MAX) => run.end = at + 1,
-            _ => runs.push(at..at + 1),
+            Some(run) if offset - run.end < ZERO_GAP_MIN && offset + 1 - run.start <= usize::from(u16::MAX) => {
+                run.end = offset + 1
+            }
+            _ => runs.push(offset..offset + 1),
         }
     }
     runs

@@ -20,7 +20,7 @@ use prost::Message;
 
 const CONNECTION: ConnectionId = ConnectionId(1);
 /// Maximum number of event loop iterations that the gateway may need to become idle after the last request.
-const TURNS_MAX: usize = 100;
+const ITERATIONS_MAX: usize = 100;
 
 /// For any input, the gateway must not panic and must eventually become idle.
 pub fn etcd_connection(bytes: &[u8]) {
@@ -28,7 +28,7 @@ pub fn etcd_connection(bytes: &[u8]) {
     let mut store = Store::new(StoreLimits::default());
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
-    for turn in 0..TURNS_MAX {
+    for iteration in 0..ITERATIONS_MAX {
         gateway.run_iteration(Time(1), member_status(store.revision()));
         gateway.take_output(CONNECTION);
         let mut inputs = Vec::new();
@@ -42,7 +42,7 @@ pub fn etcd_connection(bytes: &[u8]) {
         }
         for input in inputs {
             if let Input::Client { connection, request } = input
-                && let Some(response) = respond(&mut store, Index(turn as u64), request)
+                && let Some(response) = respond(&mut store, Index(iteration as u64), request)
             {
                 gateway.node_responded(Time(1), connection, response);
             }

@@ -20,17 +20,18 @@ use std::fmt::Debug;
 pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
     check_metadata(bytes);
-    // A link between peers carries plain frames, and bulk data that is cut into pieces. So the link reader gets two
-    // streams: the raw input, and a piece header followed by two repaired copies of the input's first frame.
+    // A link between peers carries plain frames, and bulk data that is split into chunks. So the link reader gets two
+    // streams: the raw input, and a chunk header followed by two repaired copies of the input's first frame.
     let frame = with_checksums::<PeerMessage>(bytes);
-    let piece = Chunk { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
-    for stream in [bytes, &[&piece.head()[..], &frame, &frame].concat()] {
+    let chunk = Chunk { frame: Some(()), range: 0..frame.len(), is_last: true, wants_ack: true, has_backlog: false };
+    for stream in [bytes, &[&chunk.head()[..], &frame, &frame].concat()] {
         let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
         assert_eq!(read_link([stream]), read_link(stream.chunks(part_len)), "cut into parts of {part_len} bytes");
     }
 }
 
-/// A member stores in its metadata what peers have sent. The bytes get a valid checksum.
+/// Also decodes the bytes as a member's metadata, because a member stores there what peers have sent. A valid checksum
+/// is added, so that the decoder runs.
 fn check_metadata(bytes: &[u8]) {
     if let Some(metadata) = Metadata::decode(&[&crc32fast::hash(bytes).to_le_bytes(), bytes].concat()) {
         assert_eq!(Metadata::decode(&metadata.encode()), Some(metadata));
@@ -102,7 +103,7 @@ pub fn with_checksums<M: Framed>(bytes: &[u8]) -> Vec<u8> {
     let mut frame = bytes.to_vec();
     frame.resize(frame.len().max(HEAD_LEN), 0);
     let (head, body) = frame.split_at_mut(HEAD_LEN);
-    let length = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes")) as usize;
+    let length = |offset: usize| u32::from_le_bytes(head[offset..offset + 4].try_into().expect("four bytes")) as usize;
     let header_len = length(4).min(body.len());
     let payload_len = length(8).min(body.len() - header_len);
     head[..4].copy_from_slice(&[MAGIC, VERSION, M::KIND as u8, 0]);
@@ -142,13 +143,13 @@ fn metadata() -> Metadata {
 
 /// Sample inputs from peers: single frames with messages of different shapes, and one input with two frames.
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
-    let nonces = vec![DataDirectoryId(1), DataDirectoryId(u128::MAX)];
+    let directory_ids = vec![DataDirectoryId(1), DataDirectoryId(u128::MAX)];
     let hello = Hello {
         levels: (1, 2),
         node: NodeId(1),
         nonce: DataDirectoryId(1),
         incarnation: Incarnation(3),
-        bootstrapped: Some((ClusterId(9), nonces)),
+        bootstrapped: Some((ClusterId(9), directory_ids)),
         complete: true,
         genesis: 77,
         answer: false,

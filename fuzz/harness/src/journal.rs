@@ -1,4 +1,4 @@
-//! Fuzzes recovery with damaged data directories.
+//! Fuzzes recovery with corrupted data directories.
 
 use crate::{
     cluster::{self, Cluster, config},
@@ -174,18 +174,19 @@ fn has_short_log(recovered: &Recovered) -> bool {
 fn repair_checksums(bytes: &mut [u8]) {
     const BLOCK: usize = 4096;
     const HEADER: usize = 96;
-    for at in (0..bytes.len()).step_by(8) {
-        let Some(magic) = bytes[at..].first_chunk::<4>() else { return };
+    for offset in (0..bytes.len()).step_by(8) {
+        let Some(magic) = bytes[offset..].first_chunk::<4>() else { return };
         let part_len = match magic {
-            b"ioNd" | b"ioSg" | b"ioSn" if at % BLOCK == 0 => {
-                let length =
-                    bytes.get(at + 12..at + 16).map(|four| u32::from_le_bytes(four.try_into().expect("four bytes")));
+            b"ioNd" | b"ioSg" | b"ioSn" if offset % BLOCK == 0 => {
+                let length = bytes
+                    .get(offset + 12..offset + 16)
+                    .map(|field| u32::from_le_bytes(field.try_into().expect("four bytes")));
                 16 + length.unwrap_or(0) as usize
             }
             b"ioRc" | b"ioId" => HEADER,
             _ => continue,
         };
-        if let Some(part) = bytes.get_mut(at..at.saturating_add(part_len)).filter(|part| part.len() >= 16) {
+        if let Some(part) = bytes.get_mut(offset..offset.saturating_add(part_len)).filter(|part| part.len() >= 16) {
             let checksum = crc32fast::hash(&part[8..]);
             part[4..8].copy_from_slice(&checksum.to_le_bytes());
         }
@@ -206,7 +207,7 @@ fn commit_index(index: usize) -> Record {
     Record::CommitIndex { index: Index(index as u64), hash, state: None }
 }
 
-/// Sample directories written by nodes, at several stages of their life, some of them damaged.
+/// Sample directories written by nodes, at several stages of their life, some of them corrupted.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
     let configuration = node_config(Seal::Lazy).configuration;
@@ -244,13 +245,13 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     });
     let mut corrupted = second.clone();
     for (_, bytes) in corrupted.contents() {
-        // Damages the last payload of each segment. The record's id slot (the second copy of its header) stays intact.
-        if let Some(last) = bytes.windows(4).rposition(|four| four == b"pppp") {
+        // Corrupts the last payload of each segment. The record's id slot (the second copy of its header) stays intact.
+        if let Some(last) = bytes.windows(4).rposition(|window| window == b"pppp") {
             bytes[last] ^= 1;
         }
     }
     let mut unreadable = second.clone();
-    let holds_batches = |bytes: &[u8]| bytes.windows(4).any(|four| four == b"pppp");
+    let holds_batches = |bytes: &[u8]| bytes.windows(4).any(|window| window == b"pppp");
     let (last_segment, size) = unreadable
         .contents()
         .filter_map(|(file, bytes)| holds_batches(bytes).then_some((file, bytes.len())))
@@ -355,12 +356,12 @@ mod tests {
 
     #[test]
     fn impossible_directories_are_rejected() {
-        let refused = |wanted: &str| {
+        let open_error = |wanted: &str| {
             let (_, input) = samples().into_iter().find(|(name, _)| *name == wanted).expect("a sample");
             start(Directory::decode(&input), Seal::Lazy).expect_err("the directory must not open")
         };
-        assert!(matches!(refused("apart"), OpenError::LogGap(_)));
-        assert!(matches!(refused("promised"), OpenError::Promise(_)));
+        assert!(matches!(open_error("apart"), OpenError::LogGap(_)));
+        assert!(matches!(open_error("promised"), OpenError::Promise(_)));
     }
 
     #[test]

@@ -8,10 +8,10 @@
 //! | `conversation` | the links of a running node | never panics on messages of peers and clients; all of its replies fit a frame |
 //! | `etcd_connection` | an etcd client's connection | never panics; the connection eventually becomes idle |
 //! | `service_request` | a client's payload, a user's command line, a reply | two equal stores stay equal after the same request; an accepted read changes nothing; replies can be decoded |
-//! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
-//! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, no matter how the bytes are split; a new snapshot of that state restores the same state |
-//! | `etcd_database` | a snapshot, database or WAL of etcd | is refused or produces a state that can be restored; the snapshot that Ios writes of that state gives the same state |
-//! | `scenario_text` | a scenario file | is refused with a line number and a reason, or can be printed and parsed again |
+//! | `journal_image` | a data directory | opens, or is rejected with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
+//! | `snapshot_stream` | a snapshot from a peer | is rejected or produces a state with the claimed hash, no matter how the bytes are split; a new snapshot of that state restores the same state |
+//! | `etcd_database` | a snapshot, database or WAL of etcd | is rejected or produces a state that can be restored; the snapshot that Ios writes of that state gives the same state |
+//! | `scenario_text` | a scenario file | is rejected with a line number and a reason, or can be printed and parsed again |
 //!
 //! A target panics if its property is violated. The same functions run under `cargo fuzz`
 //! (`fuzz_targets/`, see the README) and in `tests/replay.rs`. The fuzzer searches for new code paths. The test works

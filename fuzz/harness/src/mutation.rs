@@ -1,5 +1,5 @@
-//! Generates damaged and random inputs for fuzzing on stable Rust, where coverage-guided fuzzing is not available.
-//! A seed determines all inputs, so a failure can be reproduced.
+//! Generates corrupted and random inputs for fuzzing on stable Rust, where coverage-guided fuzzing is not available. A
+//! seed determines all inputs, so a failure can be reproduced.
 
 use rand_chacha::{
     ChaCha8Rng,
@@ -41,24 +41,24 @@ impl Mutator {
     }
 
     fn mutate(&mut self, input: &mut Vec<u8>) {
-        let at = self.random_below(input.len() as u64 + 1) as usize;
-        let rest_len = input.len() - at;
-        let span_len = self.random_below(rest_len.min(40) as u64 + 1) as usize;
+        let offset = self.random_below(input.len() as u64 + 1) as usize;
+        let rest_len = input.len() - offset;
+        let range_len = self.random_below(rest_len.min(40) as u64 + 1) as usize;
         match self.random_below(7) {
-            0 if rest_len > 0 => input[at] ^= 1 << self.random_below(8),
-            1 if rest_len > 0 => input[at] = self.random_below(256) as u8,
-            2 => input.truncate(at),
-            3 => drop(input.drain(at..at + span_len)),
-            4 => input.extend_from_within(at..at + span_len),
+            0 if rest_len > 0 => input[offset] ^= 1 << self.random_below(8),
+            1 if rest_len > 0 => input[offset] = self.random_below(256) as u8,
+            2 => input.truncate(offset),
+            3 => drop(input.drain(offset..offset + range_len)),
+            4 => input.extend_from_within(offset..offset + range_len),
             5 => {
                 let boundary = BOUNDARY_VALUES[self.random_below(BOUNDARY_VALUES.len() as u64) as usize].to_le_bytes();
                 let width = rest_len.min(1 << self.random_below(4));
-                input[at..at + width].copy_from_slice(&boundary[..width]);
+                input[offset..offset + width].copy_from_slice(&boundary[..width]);
             }
             _ => {
                 let other = self.corpus_entry();
                 let from = self.random_below(other.len() as u64 + 1) as usize;
-                input.truncate(at);
+                input.truncate(offset);
                 input.extend_from_slice(&other[from..]);
             }
         }
@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn mutations_are_deterministic_and_diverse() {
-        let draw = |seed| {
+        let generate = |seed| {
             let mut mutator = Mutator::new(seed, vec![(0..100).collect(), (50..200).collect()]);
             (0..1000).map(|_| mutator.input()).collect::<Vec<_>>()
         };
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
-        let mut distinct = draw(1);
+        assert_eq!(generate(1), generate(1));
+        assert_ne!(generate(1), generate(2));
+        let mut distinct = generate(1);
         distinct.sort();
         distinct.dedup();
         assert!(distinct.len() > 900, "{}", distinct.len());

@@ -3,7 +3,7 @@
 use iosdb_sim::Scenario;
 use std::str::from_utf8;
 
-/// Any text must either be refused with a reason, or parse as a scenario that can be printed and parsed again.
+/// Any text must either be rejected with a reason, or parse as a scenario that can be printed and parsed again.
 pub fn scenario_text(bytes: &[u8]) {
     let Ok(text) = from_utf8(bytes) else { return };
     match text.parse::<Scenario>() {

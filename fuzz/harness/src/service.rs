@@ -20,15 +20,15 @@ pub fn service_request(bytes: &[u8]) {
 }
 
 /// Executes arbitrary bytes as a request. Two equal stores must reach the same result, and clients must be able to
-/// decode the reply. A request that is accepted as a read must change nothing, and must give the same answer whether it
+/// decode the reply. A request that is accepted as a read must change nothing, and must give the same reply whether it
 /// is run as a read or as a write.
 fn check_request(bytes: &[u8]) {
     let before = sample_store();
-    let mut one = before.clone();
-    let mut other = before.clone();
-    let (changed, reply) = apply(&mut one, bytes);
-    assert_eq!((changed, &reply), (apply(&mut other, bytes).0, &apply(&mut before.clone(), bytes).1));
-    assert_eq!(one.fingerprint(), other.fingerprint());
+    let mut first = before.clone();
+    let mut second = before.clone();
+    let (changed, reply) = apply(&mut first, bytes);
+    assert_eq!((changed, &reply), (apply(&mut second, bytes).0, &apply(&mut before.clone(), bytes).1));
+    assert_eq!(first.fingerprint(), second.fingerprint());
     assert!(Reply::decode(&reply).is_ok(), "the reply to a write cannot be decoded");
 
     let mut query_reply = Vec::new();
@@ -39,7 +39,7 @@ fn check_request(bytes: &[u8]) {
     } else if before.check(Access::Read, bytes).is_ok() {
         assert!(before.check(Access::Write, bytes).is_ok(), "a valid read is also valid as a write");
         assert!(!changed, "a read changed something");
-        // The backup stream differs between members, so a read of it is refused when it is executed as a write.
+        // The backup stream differs between members, so a read of it is rejected when it is executed as a write.
         let reads_stream = List::new(bytes).items().any(|operation| matches!(operation, Operation::Backup(_)));
         if reads_stream {
             assert_eq!(Reply::decode(&reply).ok(), Some(Reply::Rejected(ExecutionError::Malformed)));

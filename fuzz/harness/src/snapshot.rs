@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn samples_restore_and_most_mutations_do_not() {
         let can_restore = |input: &[u8]| {
-            let number = |at: usize| u64::from_le_bytes(input[at..at + 8].try_into().expect("eight bytes"));
+            let number = |offset: usize| u64::from_le_bytes(input[offset..offset + 8].try_into().expect("eight bytes"));
             restore(number(0), number(8), [&input[HEADER_LEN..]]).is_ok()
         };
         let corpus: Vec<Vec<u8>> = samples().into_iter().map(|(_, input)| input).collect();

@@ -18,7 +18,7 @@ const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 const FLAGS: &str = "--headless --no-sandbox --disable-gpu --no-first-run --no-proxy-server --no-startup-window \
                      --disable-background-networking --disable-component-update --disable-dev-shm-usage \
                      --disable-extensions --remote-debugging-pipe";
-/// How long to wait for an answer or a condition. The time is generous, because a browser is slow on a busy machine.
+/// How long to wait for a response or a condition. The time is generous, because a browser is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running Chromium. An uncaught exception or violation of the content security policy fails the test.
@@ -40,11 +40,10 @@ impl Browser {
     /// Uses `home` as the browser's home directory. The directory may hold certificates. Its subdirectory `profile` may
     /// hold the browser's settings.
     pub fn open_in(home: TempDir, url: &str) -> Self {
-        let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
-        let program =
-            program.expect("Chromium is missing. To install the tools of these tests: cli/ios/compat/install");
+        let binary = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
+        let binary = binary.expect("Chromium is missing. To install the tools of these tests: cli/ios/compat/install");
         let mut command = Command::new("sh");
-        command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, program]);
+        command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, binary]);
         command.args(FLAGS.split(' ')).envs([("HOME", home.path()), ("TMPDIR", home.path())]).process_group(0);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
@@ -70,6 +69,7 @@ impl Browser {
         previous
     }
 
+    /// Sends a command of the DevTools protocol, and waits for its result.
     pub fn send(&mut self, method: &str, parameters: Value) -> Value {
         self.last_id += 1;
         let mut command = json!({"id": self.last_id, "method": method, "params": parameters});
@@ -78,7 +78,7 @@ impl Browser {
         }
         self.process.stdin.as_mut().unwrap().write_all(format!("{command}\0").as_bytes()).unwrap();
         loop {
-            let mut message = self.messages.recv_timeout(TIMEOUT).unwrap_or_else(|why| panic!("{command}: {why}"));
+            let mut message = self.messages.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("{command}: {error}"));
             let is_violation = message["params"]["entry"]["source"] == "security";
             assert!(message["method"] != "Runtime.exceptionThrown" && !is_violation, "{message:#}");
             if message["id"] == self.last_id {

@@ -70,7 +70,9 @@ fn message(message: &MessageDescriptor, schemas: &mut Schemas) -> Value {
         // A message type can be recursive, as a transaction is. Reserving the name before visiting the fields ends the
         // recursion.
         schemas.insert(name.to_owned(), Value::Null);
-        let properties = Map::from_iter(message.fields().map(|it| (it.name().to_owned(), field(&it, schemas))));
+        let properties = Map::from_iter(
+            message.fields().map(|descriptor| (descriptor.name().to_owned(), field(&descriptor, schemas))),
+        );
         let schema = json!({"type": "object", "properties": properties});
         schemas[name] = with_comment(schema, &message.parent_file(), message.path());
     }
@@ -85,7 +87,9 @@ fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
         Kind::Int32 | Kind::Uint32 => json!({"type": "integer"}),
         Kind::Int64 => json!({"type": "string", "format": "int64"}),
         Kind::Uint64 => json!({"type": "string", "format": "uint64"}),
-        Kind::Enum(it) => json!({"type": "string", "enum": Vec::from_iter(it.values().map(|it| it.name().to_owned()))}),
+        Kind::Enum(enumeration) => {
+            json!({"type": "string", "enum": Vec::from_iter(enumeration.values().map(|value| value.name().to_owned()))})
+        }
         Kind::Message(inner) if !field.is_map() => message(&inner, schemas),
         other => panic!("{}: there is no schema for {other:?}", field.full_name()),
     };
@@ -97,7 +101,8 @@ fn field(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
 /// Ios. The comments of etcd's definitions are left out: they are in etcd's documentation, under etcd's licence.
 fn with_comment(mut object: Value, file: &FileDescriptor, path: &[i32]) -> Value {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
-    let comment = locations.find(|location| location.path == path).and_then(|it| it.leading_comments.as_ref());
+    let comment =
+        locations.find(|location| location.path == path).and_then(|location| location.leading_comments.as_ref());
     if let Some(comment) = comment.filter(|_| file.package_name() == "iospb") {
         object["description"] = Vec::from_iter(comment.split_whitespace()).join(" ").into();
     }

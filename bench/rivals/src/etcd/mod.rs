@@ -31,7 +31,7 @@ pub async fn status(grpc: &mut Grpc<Channel>) -> Result<StatusResponse, Status> 
     call(grpc, "/etcdserverpb.Maintenance/Status", ()).await
 }
 
-/// Runs all clients of one connection. Answers come in any order, so each client runs in its own task.
+/// Runs all clients of one connection. Responses arrive in any order, so each client runs in its own task.
 ///
 /// As in etcd's own client, a connection consists of a socket to each member, and requests go round robin.
 pub async fn run_connection(
@@ -68,8 +68,8 @@ async fn run_client(mut channels: Vec<Grpc<Channel>>, kind: RequestKind, meter: 
         let key = format!("bench/{key:010}").into_bytes();
         if kind == RequestKind::Get {
             let request = RangeRequest { key, ..Default::default() };
-            let found: RangeResponse = call(grpc, RANGE, request).await?;
-            if found.count != 1 {
+            let response: RangeResponse = call(grpc, RANGE, request).await?;
+            if response.count != 1 {
                 return Err("etcd has lost a key".into());
             }
         } else {
@@ -80,7 +80,7 @@ async fn run_client(mut channels: Vec<Grpc<Channel>>, kind: RequestKind, meter: 
     }
 }
 
-/// Opens a stream in both directions.
+/// Opens a bidirectional stream.
 pub async fn open<Q, A>(
     grpc: &mut Grpc<Channel>,
     method: &'static str,

@@ -1,4 +1,5 @@
-//! The same calls by etcd's protocol and by the public client of Ios. Each call checks its answer.
+//! A client that makes the same calls either through etcd's protocol or through the Rust client of Ios. Each call
+//! checks its response.
 
 use crate::{
     BoxError,
@@ -22,12 +23,12 @@ use tonic::{
 pub const USER: &str = "application";
 pub const PASSWORD: &str = "an ordinary password";
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// No lease expires or needs a refresh during a run.
+/// The TTL is long enough that no lease expires or needs a refresh during a run.
 const TTL: Duration = Duration::from_secs(3600);
 
-/// A member, and the means to connect to it.
+/// The address of a member, with the protocol and the certificates to use for it.
 pub struct Address {
-    pub at: SocketAddr,
+    pub socket_address: SocketAddr,
     pub is_native: bool,
     /// With TLS: the paths of the authority's certificate, the user's certificate, and its key.
     pub files: Option<[String; 3]>,
@@ -50,19 +51,19 @@ pub enum HeldLock {
 }
 
 impl Address {
-    /// Like a new process, the client reads its certificates and has no TLS session to resume.
+    /// Creates a client as a new process would: it reads its certificates, and has no TLS session to resume.
     pub async fn connect(&self) -> Result<Client, BoxError> {
         Ok(if self.is_native { Client::Ios(self.store(None)?) } else { Client::Etcd(self.grpc().await?) })
     }
 
     pub async fn grpc(&self) -> Result<Grpc<Channel>, BoxError> {
         let endpoint = match &self.files {
-            None => etcd::endpoint(self.at)?,
+            None => etcd::endpoint(self.socket_address)?,
             Some([authority, certificate, key]) => {
                 let tls = ClientTlsConfig::new()
                     .ca_certificate(Certificate::from_pem(fs::read(authority)?))
                     .identity(Identity::from_pem(fs::read(certificate)?, fs::read(key)?));
-                Endpoint::from_shared(format!("https://{}", self.at))?.tcp_nodelay(true).tls_config(tls)?
+                Endpoint::from_shared(format!("https://{}", self.socket_address))?.tcp_nodelay(true).tls_config(tls)?
             }
         };
         Ok(Grpc::new(endpoint.connect().await?))
@@ -71,10 +72,11 @@ impl Address {
     fn store(&self, credentials: Option<Credentials>) -> Result<Store, BoxError> {
         let tls = self.files.as_ref().map(|[ca, certificate, key]| Tls::with_certificate(ca, certificate, key));
         let options = ClientOptions { credentials, ..ClientOptions::default() };
-        Ok(Store::with_tls([self.at], TIMEOUT, options, tls.transpose()?)?)
+        Ok(Store::with_tls([self.socket_address], TIMEOUT, options, tls.transpose()?)?)
     }
 
-    /// Connects, logs in with a password, and reads `key` without a quorum. The client of Ios has no login by itself.
+    /// Connects, logs in with a password, and makes a serializable read of `key`. The read is included because the Ios
+    /// client has no separate login call.
     pub async fn log_in(&self, key: &str) -> Result<(), BoxError> {
         if self.is_native {
             let credentials = Credentials { user: USER.into(), password: PASSWORD.into() };
@@ -85,8 +87,8 @@ impl Address {
         let AuthenticateResponse { token } = call(&grpc, "/etcdserverpb.Auth/Authenticate", login).await?;
         let mut read = Request::new(RangeRequest { key: key.into(), serializable: true, ..Default::default() });
         read.metadata_mut().insert("token", token.parse()?);
-        let found: RangeResponse = etcd::call_with_metadata(&mut grpc, RANGE, read).await?;
-        ensure(found.kvs.len() == 1, "a key is missing")
+        let response: RangeResponse = etcd::call_with_metadata(&mut grpc, RANGE, read).await?;
+        ensure(response.kvs.len() == 1, "a key is missing")
     }
 }
 
@@ -124,10 +126,11 @@ impl Client {
         ensure(is_found, "a key is missing")
     }
 
+    /// Reads the first `limit` keys that have `prefix`.
     pub async fn page(&self, prefix: &str, limit: u32) -> Result<(), BoxError> {
         let length = match self {
             Self::Etcd(grpc) => {
-                let (key, range_end) = interval(prefix);
+                let (key, range_end) = prefix_range(prefix);
                 let request = RangeRequest { key, range_end, limit: limit.into(), ..Default::default() };
                 call::<RangeResponse>(grpc, RANGE, request).await?.kvs.len()
             }
@@ -136,6 +139,7 @@ impl Client {
         ensure(length == limit as usize, "a page has the wrong length")
     }
 
+    /// Grants a lease, and returns its id.
     pub async fn grant(&self) -> Result<i64, BoxError> {
         match self {
             Self::Etcd(grpc) => {
@@ -148,14 +152,17 @@ impl Client {
 
     pub async fn refresh(&self, id: i64) -> Result<(), BoxError> {
         let is_alive = match self {
-            // Like `KeepAliveOnce` of etcd's client. On a shared stream, etcd would serve one refresh after the other.
+            // Open a stream for each refresh, like `KeepAliveOnce` of etcd's client. On a shared stream, etcd would
+            // serve the refreshes one after the other.
             Self::Etcd(grpc) => {
                 let request = once(LeaseKeepAliveRequest { id });
-                let mut answers = etcd::open(&mut grpc.clone(), "/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
-                let answer = answers.message().await?;
-                // A stream that is dropped before its end is reset, and servers take many resets for an attack.
-                tokio::spawn(async move { answers.message().await });
-                matches!(answer, Some(LeaseKeepAliveResponse { ttl: 1.. }))
+                let mut responses =
+                    etcd::open(&mut grpc.clone(), "/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
+                let response = responses.message().await?;
+                // Read the stream to its end. Dropping it earlier would reset it, and servers treat many resets as an
+                // attack.
+                tokio::spawn(async move { responses.message().await });
+                matches!(response, Some(LeaseKeepAliveResponse { ttl: 1.. }))
             }
             Self::Ios(store) => store.refresh(LeaseId(id as u64)).await?,
         };
@@ -165,13 +172,13 @@ impl Client {
     pub async fn watch(&self, prefix: &str) -> Result<Watch, BoxError> {
         match self {
             Self::Etcd(grpc) => {
-                let (key, range_end) = interval(prefix);
+                let (key, range_end) = prefix_range(prefix);
                 let create = Some(WatchCreateRequest { key, range_end, ..Default::default() });
                 let requests = once(WatchRequest { create, progress: None }).chain(pending());
-                let mut answers = etcd::open(&mut grpc.clone(), "/etcdserverpb.Watch/Watch", requests).await?;
-                let first = answers.message().await?;
+                let mut responses = etcd::open(&mut grpc.clone(), "/etcdserverpb.Watch/Watch", requests).await?;
+                let first = responses.message().await?;
                 ensure(matches!(first, Some(WatchResponse { canceled: false, .. })), "a watch was refused")?;
-                Ok(Watch::Etcd(Box::new(answers)))
+                Ok(Watch::Etcd(Box::new(responses)))
             }
             // A linearizable read of the first revision would move the client to the leader.
             Self::Ios(store) => Ok(Watch::Ios(store.with_read_mode(ReadMode::Stale).watch(prefix).await?)),
@@ -192,12 +199,13 @@ impl Client {
 }
 
 impl Watch {
-    /// The keys of the next events.
+    /// Waits for the next events, and returns their keys.
     pub async fn next(&mut self) -> Result<Vec<Vec<u8>>, BoxError> {
         match self {
-            Self::Etcd(answers) => {
-                let answer = answers.message().await?.filter(|answer| !answer.canceled).ok_or("the watch has ended")?;
-                Ok(answer.events.into_iter().map(|event| event.kv.key.into()).collect())
+            Self::Etcd(responses) => {
+                let response =
+                    responses.message().await?.filter(|response| !response.canceled).ok_or("the watch has ended")?;
+                Ok(response.events.into_iter().map(|event| event.kv.key.into()).collect())
             }
             Self::Ios(watch) => Ok(vec![watch.next().await.ok_or("the watch has ended")??.key]),
         }
@@ -221,16 +229,17 @@ pub async fn call<A: Message + Default + 'static>(
     Ok(etcd::call(&mut grpc.clone(), method, request).await?)
 }
 
-pub async fn in_time<T>(work: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
-    timeout(TIMEOUT, work).await.map_err(|_| format!("no answer in {TIMEOUT:?}"))?
+/// Runs `future`, and fails if it takes longer than [`TIMEOUT`].
+pub async fn with_timeout<T>(future: impl Future<Output = Result<T, BoxError>>) -> Result<T, BoxError> {
+    timeout(TIMEOUT, future).await.map_err(|_| format!("no answer in {TIMEOUT:?}"))?
 }
 
-pub fn ensure(holds: bool, otherwise: &str) -> Result<(), BoxError> {
-    if holds { Ok(()) } else { Err(otherwise.into()) }
+pub fn ensure(condition: bool, message: &str) -> Result<(), BoxError> {
+    if condition { Ok(()) } else { Err(message.into()) }
 }
 
-/// The first key and the end of a prefix.
-pub fn interval(prefix: &str) -> (Vec<u8>, Vec<u8>) {
+/// Returns the `key` and `range_end` that select all keys with `prefix`.
+pub fn prefix_range(prefix: &str) -> (Vec<u8>, Vec<u8>) {
     let mut end = Vec::from(prefix);
     *end.last_mut().expect("no prefix is empty") += 1;
     (prefix.into(), end)

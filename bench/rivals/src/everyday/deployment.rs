@@ -1,7 +1,7 @@
-//! The cluster of one contender. Both systems are administered by etcd's protocol.
+//! The cluster of one contender. Both Ios and etcd are administered through etcd's protocol.
 
 use super::{
-    client::{Address, PASSWORD, USER, call, ensure, in_time, interval},
+    client::{Address, PASSWORD, USER, call, ensure, prefix_range, with_timeout},
     matrix::{Contender, Role},
 };
 use crate::{
@@ -14,12 +14,12 @@ use crate::{
 };
 use tokio::task::JoinSet;
 
-/// The user has rights on this prefix only.
+/// The user has permissions for this prefix only.
 pub const PREFIX: &str = "day/";
 pub const KEY_PREFIX: &str = "day/keys/";
 pub const KEYS: usize = 1000;
 const FILL_CLIENTS: usize = 100;
-/// `Permission.kind` for both rights.
+/// The `Permission.kind` that allows both reads and writes.
 const READ_WRITE: i32 = 2;
 
 pub struct Deployment {
@@ -29,6 +29,7 @@ pub struct Deployment {
     network: Network,
 }
 
+/// The number of a term, and the index of its leader among the members.
 #[derive(Clone, Copy, PartialEq)]
 pub struct Term {
     pub leader: usize,
@@ -36,6 +37,7 @@ pub struct Term {
 }
 
 impl Term {
+    /// Returns the index of a member that has `role` in this term.
     pub fn member(self, role: Role) -> usize {
         (self.leader + usize::from(role == Role::Follower)) % 3
     }
@@ -62,13 +64,13 @@ impl Deployment {
     pub async fn prepare(&mut self) -> Result<Term, BoxError> {
         let leader = self.await_term().await?.leader;
         if self.network.certificates.is_some() {
-            in_time(self.enable_users(leader)).await?;
+            with_timeout(self.enable_users(leader)).await?;
         }
         let client = self.address(leader).connect().await?;
         let mut tasks = JoinSet::new();
         for first in 0..FILL_CLIENTS {
             let client = client.clone();
-            tasks.spawn_local(in_time(async move {
+            tasks.spawn_local(with_timeout(async move {
                 for number in (first..KEYS).step_by(FILL_CLIENTS) {
                     client.put(&key(number)).await?;
                 }
@@ -81,24 +83,28 @@ impl Deployment {
 
     pub fn address(&self, member: usize) -> Address {
         let is_native = self.contender == Contender::Ios;
-        let at = if is_native { self.members.native[member] } else { self.members.etcd[member] };
-        Address { at, is_native, files: self.files(USER) }
+        let address = if is_native { self.members.native[member] } else { self.members.etcd[member] };
+        Address { socket_address: address, is_native, files: self.files(USER) }
     }
 
     pub async fn await_term(&mut self) -> Result<Term, BoxError> {
         let addresses = self.addresses_for_root();
-        self.servers.wait_for(async || in_time(current_term(&addresses)).await.ok()).await
+        self.servers.wait_for(async || with_timeout(current_term(&addresses)).await.ok()).await
     }
 
     /// Fails unless every member has kept its role since `term` was read.
     pub async fn check_term(&self, term: Term) -> Result<(), BoxError> {
-        let current = in_time(current_term(&self.addresses_for_root())).await;
+        let current = with_timeout(current_term(&self.addresses_for_root())).await;
         let outcome = current.and_then(|current| ensure(current == term, "an election has changed the roles"));
         Ok(outcome.map_err(|error| format!("{}: {error}", self.contender))?)
     }
 
     fn addresses_for_root(&self) -> [Address; 3] {
-        self.members.etcd.map(|at| Address { at, is_native: false, files: self.files("root") })
+        self.members.etcd.map(|address| Address {
+            socket_address: address,
+            is_native: false,
+            files: self.files("root"),
+        })
     }
 
     fn files(&self, user: &str) -> Option<[String; 3]> {
@@ -108,7 +114,7 @@ impl Deployment {
     async fn enable_users(&self, leader: usize) -> Result<(), BoxError> {
         let root = self.addresses_for_root()[leader].grpc().await?;
         let () = call(&root, "/etcdserverpb.Auth/RoleAdd", AuthRoleAddRequest { name: USER.into() }).await?;
-        let (key, range_end) = interval(PREFIX);
+        let (key, range_end) = prefix_range(PREFIX);
         let permission = Permission { kind: READ_WRITE, key, range_end };
         let request = AuthRoleGrantPermissionRequest { name: USER.into(), permission };
         let () = call(&root, "/etcdserverpb.Auth/RoleGrantPermission", request).await?;
@@ -125,7 +131,7 @@ impl Deployment {
 }
 
 impl Drop for Deployment {
-    /// A graceful exit of etcd takes seconds.
+    /// Kills the members, because a graceful shutdown of etcd takes seconds.
     fn drop(&mut self) {
         (0..3).for_each(|member| drop(self.servers.kill(member)));
     }
@@ -136,7 +142,8 @@ async fn current_term(addresses: &[Address]) -> Result<Term, BoxError> {
     for address in addresses {
         statuses.push(etcd::status(&mut address.grpc().await?).await?);
     }
-    let leader = statuses.iter().position(|own| statuses.iter().all(|other| other.leader == own.header.member));
+    let leader =
+        statuses.iter().position(|candidate| statuses.iter().all(|other| other.leader == candidate.header.member));
     let leader = leader.ok_or("the members agree on no leader")?;
     Ok(Term { leader, number: statuses[leader].raft_term })
 }

@@ -1,7 +1,8 @@
-//! Clusters without clients. They run beside all other measurements, so that rare writes show too.
+//! Measures the resources that clusters without clients use. These clusters run during all other measurements, so that
+//! the period is long enough to include their rare disk writes.
 
 use super::{
-    client::in_time,
+    client::with_timeout,
     deployment::{Deployment, Term},
     matrix::{Contender, Resource, Row},
     report::Results,
@@ -10,8 +11,9 @@ use crate::{BoxError, cluster::Paths, network::Network, servers::Usage};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The time for the work that follows the start and the last write.
+/// How long to wait before measuring, so that the background work caused by the start and the last write can finish.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
+/// The shortest period of measurement.
 const WINDOW_MIN: Duration = Duration::from_secs(60);
 
 pub struct Idle {
@@ -35,7 +37,7 @@ impl Idle {
                 let mut deployment = Deployment::spawn(contender, paths, Network::default()).await?;
                 let term = deployment.prepare().await?;
                 if has_lease {
-                    in_time(deployment.address(term.leader).connect().await?.grant()).await?;
+                    with_timeout(deployment.address(term.leader).connect().await?.grant()).await?;
                 }
                 clusters.push(IdleCluster { deployment, term, has_lease, before: Usage::default() });
             }
@@ -57,7 +59,7 @@ impl Idle {
             let memory: u64 = (0..3).map(|member| deployment.servers.memory(member)[0]).sum();
             deployment.check_term(term).await?;
             for (resource, total) in [
-                (Resource::Processor, (after.cpu_us - before.cpu_us) as f64 / 1e6 / seconds * 100.0),
+                (Resource::Cpu, (after.cpu_us - before.cpu_us) as f64 / 1e6 / seconds * 100.0),
                 (Resource::Memory, memory as f64 / f64::from(1 << 20)),
                 (Resource::Disk, (after.written_bytes - before.written_bytes) as f64 / 1e6 / seconds * 86_400.0),
             ] {

@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 use std::fmt::{self, Display, Formatter};
 
+/// A system, together with the protocol that its clients use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contender {
     Ios,
@@ -41,6 +42,7 @@ pub enum Security {
     Tls,
 }
 
+/// The setup in which latencies are measured. `rate` is in operations per second.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Condition {
     pub round_trip_ms: u64,
@@ -65,7 +67,7 @@ pub enum Fault {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
-    Processor,
+    Cpu,
     Memory,
     Disk,
 }
@@ -74,7 +76,7 @@ impl Row {
     pub fn unit(self) -> &'static str {
         match self {
             Self::Latency(..) | Self::Start | Self::Failover(_) => "ms",
-            Self::Idle { resource: Resource::Processor, .. } => "% of a core",
+            Self::Idle { resource: Resource::Cpu, .. } => "% of a core",
             Self::Idle { resource: Resource::Memory, .. } => "MiB",
             Self::Idle { resource: Resource::Disk, .. } => "MB a day",
         }
@@ -153,7 +155,7 @@ impl Display for Security {
 impl Display for Resource {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Processor => "CPU time",
+            Self::Cpu => "CPU time",
             Self::Memory => "memory",
             Self::Disk => "disk writes",
         })

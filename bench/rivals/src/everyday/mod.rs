@@ -1,11 +1,11 @@
-//! An ordinary day: the latency of each operation under light load, the times of a start and of a failover, and the
-//! cost of an idle member. `bench/README.md` describes the method.
+//! Compares everyday performance: the latency of each operation under light load, the duration of a start and of a
+//! failover, and the cost of an idle member. `bench/README.md` describes the method.
 
 mod matrix;
 mod client;
 mod deployment;
 mod operations;
-mod turns;
+mod open_loop;
 mod outages;
 mod idle;
 mod report;
@@ -146,7 +146,7 @@ async fn measure_latency(
             let leader = deployment.address(term.leader);
             for &role in &options.at {
                 let application = Application::start(contender, deployment.address(term.member(role)), &leader);
-                applications.push((role, Rc::new(client::in_time(application).await?)));
+                applications.push((role, Rc::new(client::with_timeout(application).await?)));
             }
             Ok::<_, BoxError>((deployment, term))
         };
@@ -158,7 +158,7 @@ async fn measure_latency(
             let at_role = applications.iter().filter(|(role, _)| *role == condition.role);
             let mut order: Vec<_> = at_role.map(|(_, application)| application.clone()).collect();
             fastrand::shuffle(&mut order);
-            let samples = turns::round(&order, &operations, condition.rate).await?;
+            let samples = open_loop::run_round(&order, &operations, condition.rate).await?;
             for (deployment, term) in &deployments {
                 deployment.check_term(*term).await?;
             }

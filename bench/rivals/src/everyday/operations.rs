@@ -14,20 +14,22 @@ use tokio::{
 };
 
 const PAGE_KEYS: u32 = 100;
-/// Locks take turns, so that a new waiter has more than a second to get into the queue.
+/// Handovers rotate among this many locks, so that a new waiter has more than a second to join the queue of its lock.
 const LOCKS: usize = 16;
 const EVENTS_MAX: usize = 1 << 15;
-/// The time for the first waiters to get into their queues, and for a follower to learn of all keys.
+/// How long to wait for the first waiters to join their queues, and for a follower to apply all initial writes.
 const SETTLING_TIME: Duration = Duration::from_millis(400);
 
-/// The clients of one member.
+/// The set of clients that is connected to one member, as an application would be.
 pub struct Application {
     pub contender: Contender,
     address: Address,
     client: Client,
-    /// Watches, and reads without a quorum. So it stays at its member even if `client` is referred to the leader.
+    /// The client for watches and serializable reads. It sends nothing that needs the leader, so it stays at its member
+    /// even if `client` is referred to the leader.
     observer: Client,
-    /// Causes the events. It talks to the leader, so that a follower has no request of its own that tells it of them.
+    /// The client whose writes cause the watch events. It is connected to the leader, so that a follower does not learn
+    /// of the writes early by forwarding them.
     writer: Client,
     /// The prefix of the keys that no other application uses.
     prefix: String,
@@ -44,7 +46,7 @@ impl Application {
         let observer = address.connect().await?;
         let writer = leader.connect().await?;
         let prefix = format!("{PREFIX}{:08x}/", fastrand::u32(..));
-        // The first write of a client may cost more, and is an operation of its own.
+        // The first write of a client may be slower. `Operation::NewClient` measures that case, so exclude it here.
         writer.put(&key(0)).await?;
         let lease = client.grant().await?;
         let (sender, events) = broadcast::channel(EVENTS_MAX);
@@ -72,7 +74,7 @@ impl Application {
         })
     }
 
-    /// Returns the time at which the operation was done.
+    /// Performs `operation`, and returns the time at which it completed.
     pub async fn perform(&self, operation: Operation) -> Result<Instant, BoxError> {
         let key = key(fastrand::usize(..KEYS));
         match operation {
@@ -85,8 +87,8 @@ impl Application {
             Operation::Grant => _ = self.client.grant().await?,
             Operation::Refresh => self.client.refresh(self.lease).await?,
             Operation::Handover => {
-                let turn = self.handovers.replace(self.handovers.get() + 1);
-                return self.locks[turn % LOCKS].lock().await.hand_over().await;
+                let number = self.handovers.replace(self.handovers.get() + 1);
+                return self.locks[number % LOCKS].lock().await.hand_over().await;
             }
             Operation::Login => self.address.log_in(&key).await?,
             Operation::NewClient => {
@@ -112,7 +114,8 @@ impl Application {
     }
 }
 
-/// If the watch fails, the channel closes, and so all later events fail.
+/// Forwards the keys of the watch's events to `events`. If the watch fails, the channel closes, so that all later
+/// `Operation::Event`s fail.
 async fn publish(mut watch: Watch, events: broadcast::Sender<Vec<u8>>) {
     loop {
         match watch.next().await {

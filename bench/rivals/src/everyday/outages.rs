@@ -1,7 +1,7 @@
-//! The time until a new cluster takes its first write, and until it takes one again after the loss of its leader.
+//! Measures how long a new cluster takes to accept its first write, and to accept writes again after losing its leader.
 
 use super::{
-    client::in_time,
+    client::with_timeout,
     deployment::{Deployment, key},
     matrix::{Contender, Fault, Role, Row},
     report::Results,
@@ -46,8 +46,8 @@ async fn start(contender: Contender, paths: &Paths) -> Result<(Deployment, Durat
 async fn fail_over(mut deployment: Deployment, fault: Fault) -> Result<Duration, BoxError> {
     let term = deployment.await_term().await?;
     let client = deployment.address(term.member(Role::Follower)).connect().await?;
-    in_time(client.put(&key(0))).await?;
-    // The fault comes at any time between two heartbeats.
+    with_timeout(client.put(&key(0))).await?;
+    // Wait for a random time, so that the fault can occur at any point between two heartbeats.
     sleep(Duration::from_millis(fastrand::u64(500..600))).await;
     deployment.check_term(term).await?;
     let failed_at = Instant::now();
@@ -55,7 +55,7 @@ async fn fail_over(mut deployment: Deployment, fault: Fault) -> Result<Duration,
         Fault::Kill => deployment.servers.kill(term.leader)?,
         Fault::Freeze => deployment.servers.freeze(term.leader)?,
     }
-    // A signal takes a moment, in which the old leader could still answer.
+    // The signal is not delivered instantly, and until then the old leader could still respond.
     sleep(ATTEMPT_INTERVAL).await;
     let attempt = || {
         let client = client.clone();
@@ -64,7 +64,8 @@ async fn fail_over(mut deployment: Deployment, fault: Fault) -> Result<Duration,
     Ok(first_success(attempt).await? - failed_at)
 }
 
-/// Attempts overlap, because etcd lets a write that went to a lost leader wait for seconds.
+/// Starts attempts at a fixed interval, and returns the time of the first success. The attempts overlap, because in
+/// etcd a write that was sent to a failed leader waits for seconds.
 async fn first_success<A>(attempt: impl Fn() -> A) -> Result<Instant, BoxError>
 where
     A: Future<Output = Result<(), BoxError>> + 'static,
@@ -72,7 +73,7 @@ where
     let mut ticks = interval(ATTEMPT_INTERVAL);
     let mut attempts = JoinSet::new();
     let mut last_error = "none".into();
-    let success = in_time(async {
+    let success = with_timeout(async {
         loop {
             tokio::select! {
                 _ = ticks.tick() => drop(attempts.spawn_local(attempt())),

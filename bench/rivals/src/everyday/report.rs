@@ -7,7 +7,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// etcd wins beyond noise if the median of Ios is higher by more than this, and is higher in enough of the rounds.
+/// etcd counts as faster if the median of Ios is higher by more than this percentage, and is higher in at least
+/// [`ROUNDS_PERCENT`] of the rounds.
 const NOISE_PERCENT: f64 = 5.0;
 const ROUNDS_PERCENT: usize = 80;
 const PROTOCOLS: [Contender; 2] = [Contender::Ios, Contender::IosAsEtcd];
@@ -15,7 +16,7 @@ const PROTOCOLS: [Contender; 2] = [Contender::Ios, Contender::IosAsEtcd];
 #[derive(Default)]
 pub struct Results {
     rows: BTreeMap<Row, [Cell; 3]>,
-    /// For each thing that has failed: how often, and the first error.
+    /// For each measurement that has failed: the number of failures, and the first error.
     failures: BTreeMap<String, (usize, BoxError)>,
 }
 
@@ -24,14 +25,14 @@ pub struct Results {
 struct Cell(BTreeMap<u32, Vec<f64>>);
 
 impl Cell {
-    /// NaN if there are no values.
+    /// Returns the median over all rounds, or NaN if there are no values.
     fn median(&self) -> f64 {
         if self.0.is_empty() { f64::NAN } else { median(self.0.values().flatten().copied().collect()) }
     }
 
     fn loses_to(&self, other: &Cell) -> bool {
-        let lost_rounds = self.0.iter().filter(|(round, own)| {
-            other.0.get(round).is_some_and(|others| median(own.to_vec()) > median(others.to_vec()))
+        let lost_rounds = self.0.iter().filter(|(round, values)| {
+            other.0.get(round).is_some_and(|other_values| median(values.to_vec()) > median(other_values.to_vec()))
         });
         self.median() > other.median() * (1.0 + NOISE_PERCENT / 100.0)
             && lost_rounds.count() * 100 >= self.0.len() * ROUNDS_PERCENT
@@ -55,13 +56,15 @@ impl Results {
         }
     }
 
-    pub fn fail(&mut self, what: String, error: BoxError) {
-        self.failures.entry(what).or_insert((0, error)).0 += 1;
+    pub fn fail(&mut self, measurement: String, error: BoxError) {
+        self.failures.entry(measurement).or_insert((0, error)).0 += 1;
     }
 
     pub fn problems(&self) -> Vec<String> {
-        let failed =
-            self.failures.iter().map(|(what, (count, error))| format!("{what}: {count} failed; first: {error}"));
+        let failed = self
+            .failures
+            .iter()
+            .map(|(measurement, (count, error))| format!("{measurement}: {count} failed; first: {error}"));
         let missing = self.rows.iter().filter(|(_, cells)| cells.iter().any(|cell| cell.0.is_empty()));
         failed.chain(missing.map(|(row, _)| format!("{row}: missing"))).collect()
     }
@@ -92,7 +95,8 @@ impl Results {
         text + "\n## Summary\n" + &self.summary(heading)
     }
 
-    /// The main operations in the first condition with a follower, the geometric means, and the rest.
+    /// Formats the summary table: the main operations under one condition (preferably at a follower), the rows for
+    /// outages and idle members, and the geometric means.
     fn summary(&self, heading: impl Fn(&str) -> String) -> String {
         use Operation::*;
         let conditions = self.rows.keys().filter_map(|row| match row {
@@ -121,7 +125,8 @@ impl Results {
         text
     }
 
-    /// Of the ratios to etcd on loopback. NaN if a cell is missing, and `None` if none was asked for.
+    /// Returns the geometric mean of the latency ratios to etcd on loopback. The result is NaN if a cell is missing,
+    /// and `None` if no such latency was requested.
     fn geometric_mean(&self, contender: Contender, exempt: &[Operation]) -> Option<f64> {
         let rows = self.rows.keys().filter(|row| match row {
             Row::Latency(condition, operation) => condition.round_trip_ms == 0 && !exempt.contains(operation),
@@ -137,7 +142,7 @@ impl Results {
             let remark = if matches!(row, Row::Latency(_, Operation::Refresh)) { "exempt: " } else { "" };
             for protocol in PROTOCOLS {
                 if self.cell(row, protocol).loses_to(self.cell(row, Contender::Etcd)) {
-                    let [own, etcd] = [protocol, Contender::Etcd].map(|contender| self.figure(row, contender));
+                    let [own, etcd] = [protocol, Contender::Etcd].map(|contender| self.format_cell(row, contender));
                     losses.push(format!("{remark}{row}, {protocol}: {own} against {etcd}"));
                 }
             }
@@ -147,10 +152,10 @@ impl Results {
     }
 
     fn line(&self, label: &str, row: Row) -> String {
-        format!("| {label} | {} |\n", Contender::ALL.map(|contender| self.figure(row, contender)).join(" | "))
+        format!("| {label} | {} |\n", Contender::ALL.map(|contender| self.format_cell(row, contender)).join(" | "))
     }
 
-    fn figure(&self, row: Row, contender: Contender) -> String {
+    fn format_cell(&self, row: Row, contender: Contender) -> String {
         let cell = self.cell(row, contender);
         let ratio = self.ratio(row, contender);
         let mut text = match cell.median() {
@@ -167,7 +172,8 @@ impl Results {
         }
     }
 
-    /// NaN if etcd has no median, so that its failure is not taken for speed of Ios.
+    /// Returns the ratio of the contender's median to etcd's. It is NaN if etcd has no finite median, so that a failure
+    /// of etcd does not make Ios look fast.
     fn ratio(&self, row: Row, contender: Contender) -> f64 {
         let etcd = self.cell(row, Contender::Etcd).median();
         if etcd.is_finite() { self.cell(row, contender).median() / etcd } else { f64::NAN }
@@ -191,7 +197,7 @@ mod tests {
         Row::Latency(Condition { round_trip_ms, security: Security::Plain, rate: 10, role: Role::Leader }, operation)
     }
 
-    /// etcd takes 1 ms in every round.
+    /// Builds results in which Ios has the given values, and etcd takes 1 ms in every round.
     fn results(rows: &[(Row, [f64; 5])]) -> Results {
         let mut results = Results::default();
         for (row, values) in rows {

@@ -2,7 +2,7 @@
 //!
 //! After the benchmark has loaded the initial keys, each revision changes exactly one watched key. So each simulated
 //! Kubernetes API server must see each revision exactly once, on one of its watches. This check also covers writes
-//! whose answers were lost.
+//! whose responses were lost.
 
 use crate::etcd::messages::Event;
 use std::hash::{DefaultHasher, Hash, Hasher};

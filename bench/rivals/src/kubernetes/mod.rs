@@ -31,9 +31,9 @@ use std::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
-/// The length of a full run.
+/// The duration of a full run.
 /// Shorter runs scale all intervals down proportionally, so that every periodic task still runs.
-const FULL_LENGTH: Duration = Duration::from_secs(600);
+const FULL_DURATION: Duration = Duration::from_secs(600);
 
 /// Options of the Kubernetes workload.
 #[derive(Args, Clone)]
@@ -82,13 +82,13 @@ fn parse_rate(text: &str) -> Result<Rate, &'static str> {
 /// State shared by all tasks of one run.
 struct Run {
     options: Options,
-    length: Duration,
+    duration: Duration,
     members: [SocketAddr; 3],
     /// The reference point for the timestamps embedded in values.
     created_at: Instant,
     client: Client,
-    /// The client for lists, counts and compactions. It has its own connections, so that the small answers to `client`
-    /// do not wait behind the large pages of a list.
+    /// The client for lists, counts and compactions. It has its own connections, so that the small responses to
+    /// `client` do not wait behind the large pages of a list.
     bulk_client: Client,
     objects: Objects,
     stats: Mutex<Stats>,
@@ -99,16 +99,16 @@ impl Run {
         self.stats.lock().expect("no thread panics while it holds this lock")
     }
 
-    /// Scales an interval of a full-length run to the length of this run.
+    /// Scales an interval of a full-length run to the duration of this run.
     fn scaled(&self, seconds: u32) -> Duration {
-        self.length.min(FULL_LENGTH) * seconds / FULL_LENGTH.as_secs() as u32
+        self.duration.min(FULL_DURATION) * seconds / FULL_DURATION.as_secs() as u32
     }
 }
 
 /// Measures the systems, prints the table and writes the plot. Returns an error if a check fails.
 pub async fn compare(
     options: &Options,
-    length: Duration,
+    duration: Duration,
     systems: &[(&str, System)],
     paths: &Paths,
 ) -> Result<(), BoxError> {
@@ -116,7 +116,7 @@ pub async fn compare(
     let mut failures = Vec::new();
     for (name, system) in systems {
         eprintln!("starting {name}");
-        match measure(options, length, *system, paths).await {
+        match measure(options, duration, *system, paths).await {
             Ok(outcome) => {
                 failures.extend(outcome.failures().map(|failure| format!("{name}: {failure}")));
                 outcomes.push(outcome);
@@ -135,13 +135,13 @@ pub async fn compare(
     if failures.is_empty() { Ok(()) } else { Err(format!("failed:\n  {}", failures.join("\n  ")).into()) }
 }
 
-async fn measure(options: &Options, length: Duration, system: System, paths: &Paths) -> Result<Outcome, BoxError> {
+async fn measure(options: &Options, duration: Duration, system: System, paths: &Paths) -> Result<Outcome, BoxError> {
     let mut servers = Servers::new(&paths.data)?;
     let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
     await_leader(&mut servers, &members).await?;
     let run = Arc::new(Run {
         options: options.clone(),
-        length,
+        duration,
         members,
         created_at: Instant::now(),
         // The API server's request timeout is one minute.
@@ -150,7 +150,7 @@ async fn measure(options: &Options, length: Duration, system: System, paths: &Pa
         objects: Objects::new(options),
         stats: Mutex::default(),
     });
-    // These tasks end when the set is dropped.
+    // These tasks are aborted when the set is dropped.
     let mut background = JoinSet::new();
     for member in 0..members.len() {
         background.spawn(monitor::poll_member(run.clone(), member, system != System::Etcd));

@@ -44,8 +44,8 @@ impl Monitor {
         let mut killed_member = None;
         let mut ticks = interval_at(start + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut kill_at = pin!(sleep(self.run.length / 2));
-        let mut restart_at = pin!(sleep(self.run.length / 2 + DOWNTIME.min(self.run.length / 8)));
+        let mut kill_at = pin!(sleep(self.run.duration / 2));
+        let mut restart_at = pin!(sleep(self.run.duration / 2 + DOWNTIME.min(self.run.duration / 8)));
         let mut will_kill = kill;
         loop {
             tokio::select! {
@@ -54,7 +54,10 @@ impl Monitor {
                     samples.push(self.sample(start));
                     print_progress(label, &samples);
                 }
-                () = &mut kill_at, if will_kill => (will_kill, killed_member) = (false, Some(self.kill_leader()?)),
+                () = &mut kill_at, if will_kill => {
+                    will_kill = false;
+                    killed_member = Some(self.kill_leader()?);
+                }
                 () = &mut restart_at, if killed_member.is_some() => {
                     self.restart(killed_member.take().expect("a member was killed"))?;
                 }

@@ -48,16 +48,16 @@ impl Kind {
         key
     }
 
-    /// Random bytes that depend on the object. Two versions of one object differ in three places of 8 bytes each. The
-    /// first place holds `sent_at`.
+    /// Generates a value of pseudo-random bytes that depend on the object. Two versions of one object differ at three
+    /// positions, in 8 bytes each. The first position holds `sent_at`.
     pub fn value(self, id: u64, version: u64, sent_at: Duration) -> Vec<u8> {
         let length = self.layout().2;
         let mut value = vec![0; length];
-        let mut random = fastrand::Rng::with_seed(id << 2 | self as u64).fork();
-        random.fill(&mut value);
-        let mut changes = fastrand::Rng::with_seed(random.u64(..) ^ version);
-        for at in [length / 3, length - 40] {
-            changes.fill(&mut value[at..at + 8]);
+        let mut rng = fastrand::Rng::with_seed(id << 2 | self as u64).fork();
+        rng.fill(&mut value);
+        let mut changes = fastrand::Rng::with_seed(rng.u64(..) ^ version);
+        for offset in [length / 3, length - 40] {
+            changes.fill(&mut value[offset..offset + 8]);
         }
         value[..8].copy_from_slice(&(sent_at.as_micros() as u64).to_le_bytes());
         value

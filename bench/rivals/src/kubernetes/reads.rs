@@ -25,8 +25,8 @@ pub fn heartbeat(node: u64, revision: i64) -> RangeRequest {
 }
 
 async fn read_heartbeat(run: &Run, node: u64, revision: i64) -> Result<RangeResponse, Status> {
-    let found: RangeResponse = run.client.call(RANGE, &heartbeat(node, revision)).await?;
-    if found.kvs.len() == 1 { Ok(found) } else { Err(Status::data_loss("a heartbeat is missing")) }
+    let response: RangeResponse = run.client.call(RANGE, &heartbeat(node, revision)).await?;
+    if response.kvs.len() == 1 { Ok(response) } else { Err(Status::data_loss("a heartbeat is missing")) }
 }
 
 pub async fn current_revision(run: &Run) -> Result<i64, Status> {
@@ -57,8 +57,8 @@ pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
 }
 
 /// Waits until `due_at`. Returns false without waiting if the run will be over by then.
-async fn wait_within(run: &Run, start: Instant, due_at: Instant) -> bool {
-    let is_within = due_at.max(Instant::now()) < start + run.length;
+async fn wait_unless_run_is_over(run: &Run, start: Instant, due_at: Instant) -> bool {
+    let is_within = due_at.max(Instant::now()) < start + run.duration;
     if is_within {
         sleep_until(due_at).await;
     }
@@ -67,7 +67,7 @@ async fn wait_within(run: &Run, start: Instant, due_at: Instant) -> bool {
 
 async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut due_at = start + run.scaled(COUNT_INTERVAL_SECONDS) / 2;
-    while wait_within(&run, start, due_at).await {
+    while wait_unless_run_is_over(&run, start, due_at).await {
         for kind in Kind::ALL {
             let request = RangeRequest { count_only: true, ..kind.range() };
             let RangeResponse { count, .. } = run.bulk_client.call(RANGE, &request).await?;
@@ -84,7 +84,7 @@ async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
 async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
     let mut revision = run.stats().checker.revision();
     let mut due_at = start + run.scaled(FIRST_COMPACTION_SECONDS);
-    while wait_within(&run, start, due_at).await {
+    while wait_unless_run_is_over(&run, start, due_at).await {
         // With `physical`, the call lasts until the compaction is done. So the report can tell which gets overlap the
         // compaction.
         let request = CompactionRequest { revision, physical: true };
@@ -102,7 +102,7 @@ async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
 }
 
 async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    sleep_until(start + run.length * 3 / 10).await;
+    sleep_until(start + run.duration * 3 / 10).await;
     let started_at = Instant::now();
     run.stats().in_progress.list = true;
     let outcome = list_all_kinds(&run).await;
@@ -116,17 +116,17 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
     let mut revision = 0;
     for kind in Kind::ALL {
         let mut request = RangeRequest { limit: KEYS_PER_PAGE, revision, ..kind.range() };
-        let mut keys_to_come = None;
+        let mut remaining_keys = None;
         loop {
             let page: RangeResponse = run.bulk_client.call(RANGE, &request).await?;
             if revision == 0 {
                 revision = page.header.revision;
                 request.revision = page.header.revision;
             }
-            *keys_to_come.get_or_insert(page.count) -= page.kvs.len() as i64;
+            *remaining_keys.get_or_insert(page.count) -= page.kvs.len() as i64;
             match page.kvs.last() {
                 Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat(),
-                _ if keys_to_come == Some(0) => break,
+                _ if remaining_keys == Some(0) => break,
                 _ => {
                     let message = format!("the number of listed {kind:?} keys differs from the first page's count");
                     return Err(message.into());
@@ -139,9 +139,9 @@ async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
 
 /// At the end of the run, reads a key at the revision that was current one compaction interval earlier.
 async fn read_old_revision(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
-    sleep_until(start + run.length - run.scaled(COMPACTION_INTERVAL_SECONDS)).await;
+    sleep_until(start + run.duration - run.scaled(COMPACTION_INTERVAL_SECONDS)).await;
     let revision = run.stats().checker.revision();
-    sleep_until(start + run.length).await;
+    sleep_until(start + run.duration).await;
     read_heartbeat(&run, 0, revision).await?;
     run.stats().has_read_old_revision = true;
     Ok(())

@@ -68,7 +68,7 @@ pub struct Stats {
     pub elections: u64,
     /// The leader was killed, and has no successor yet.
     pub is_election_expected: bool,
-    /// A member that has not answered since its restart, and the time of the restart.
+    /// A member that has not responded since its restart, and the time of the restart.
     pub restarted: Option<(usize, Instant)>,
     pub restart_time: Option<Duration>,
     pub peak_memory: [u64; 3],
@@ -141,10 +141,12 @@ pub struct Cost {
 /// Returns two values: the first from the per-process counters, the second from the block device's counter.
 fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
     let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
-    [sum(|it| it.written_bytes), sum(|it| it.disk_bytes)].map(|bytes| bytes / 3.0 / sum(|it| it.put_bytes)).into()
+    [sum(|cost| cost.written_bytes), sum(|cost| cost.disk_bytes)]
+        .map(|bytes| bytes / 3.0 / sum(|cost| cost.put_bytes))
+        .into()
 }
 
-/// The measurements at one moment of a phase. The percentiles cover the time since the previous sample.
+/// The measurements at one point in time. The percentiles cover the time since the previous sample.
 pub struct Sample {
     pub second: f64,
     pub writes: u64,
@@ -202,38 +204,44 @@ fn percentiles(latencies: &Latencies) -> Vec<f64> {
 type Row = (&'static str, fn(&Outcome) -> Vec<f64>);
 
 const COUNTS: [Row; 9] = [
-    (FAILED_WRITES, |it| vec![it.stats.failures.get(FAILED_WRITES).map_or(0, |it| it.0) as f64]),
-    ("lost events, for each API server", |it| it.events.map(|faults| faults.lost as f64).into()),
-    ("duplicated events", |it| it.events.map(|faults| faults.duplicated as f64).into()),
-    ("reordered events", |it| it.events.map(|faults| faults.reordered as f64).into()),
-    ("wrong events", |it| it.events.map(|faults| faults.wrong as f64).into()),
-    ("elections: preload, load", |it| vec![it.preload.elections as f64, it.load.elections as f64]),
-    ("old revision is readable (1: yes)", |it| vec![f64::from(it.stats.has_read_old_revision)]),
-    ("retries of calls", |it| vec![it.retries as f64]),
-    ("retries of watches", |it| vec![it.stats.resumed_watches as f64]),
+    (FAILED_WRITES, |outcome| vec![outcome.stats.failures.get(FAILED_WRITES).map_or(0, |failure| failure.0) as f64]),
+    ("lost events, for each API server", |outcome| outcome.events.map(|faults| faults.lost as f64).into()),
+    ("duplicated events", |outcome| outcome.events.map(|faults| faults.duplicated as f64).into()),
+    ("reordered events", |outcome| outcome.events.map(|faults| faults.reordered as f64).into()),
+    ("wrong events", |outcome| outcome.events.map(|faults| faults.wrong as f64).into()),
+    ("elections: preload, load", |outcome| vec![outcome.preload.elections as f64, outcome.load.elections as f64]),
+    ("old revision is readable (1: yes)", |outcome| vec![f64::from(outcome.stats.has_read_old_revision)]),
+    ("retries of calls", |outcome| vec![outcome.retries as f64]),
+    ("retries of watches", |outcome| vec![outcome.stats.resumed_watches as f64]),
 ];
 
 const MEASUREMENTS: [Row; 20] = [
-    ("preload, s", |it| vec![it.preload.seconds]),
-    ("writes/s", |it| vec![it.load.writes / it.load.seconds]),
-    ("writes: p50, p99, p99.9, ms", |it| percentiles(&it.stats.writes)),
-    ("watch lag: p50, p99, p99.9, ms", |it| percentiles(&it.stats.watch_lag)),
-    ("gets: p99.9, ms", |it| vec![quantile_ms(&it.stats.gets.all, 0.999)]),
-    ("the same during the list", |it| vec![quantile_ms(&it.stats.gets_during_list.all, 0.999)]),
-    ("the same during compactions", |it| vec![quantile_ms(&it.stats.gets_during_compaction.all, 0.999)]),
-    ("list, s", |it| seconds(it.stats.list_time)),
-    ("restart, s", |it| seconds(it.stats.restart_time)),
-    ("servers' CPU time for a write, us", |it| vec![it.load.servers_cpu_us / it.load.writes]),
-    ("load generator's time for a write, us", |it| vec![it.load.client_cpu_us / it.load.writes]),
-    ("objects at the end, MiB", |it| vec![mib(Some(it.object_bytes))]),
-    ("peak RSS of each member, with the preload, MiB", |it| it.stats.peak_memory.map(|peak| mib(Some(peak))).into()),
-    ("highest sampled RSS under load, MiB", |it| Outcome::highest(&it.samples, |it, member| Some(it.memory[member]))),
-    ("final RSS, MiB", |it| Outcome::highest(it.last_sample(), |it, member| Some(it.memory[member]))),
-    ("peak history, MiB", |it| Outcome::highest(&it.samples, |it, member| it.history_bytes[member])),
-    ("final history, MiB", |it| Outcome::highest(it.last_sample(), |it, member| it.history_bytes[member])),
-    ("bytes written for a byte put, preload: by process, by disk", |it| write_amplification(&[&it.preload])),
-    ("the same under load", |it| write_amplification(&[&it.load])),
-    ("the same for both", |it| write_amplification(&[&it.preload, &it.load])),
+    ("preload, s", |outcome| vec![outcome.preload.seconds]),
+    ("writes/s", |outcome| vec![outcome.load.writes / outcome.load.seconds]),
+    ("writes: p50, p99, p99.9, ms", |outcome| percentiles(&outcome.stats.writes)),
+    ("watch lag: p50, p99, p99.9, ms", |outcome| percentiles(&outcome.stats.watch_lag)),
+    ("gets: p99.9, ms", |outcome| vec![quantile_ms(&outcome.stats.gets.all, 0.999)]),
+    ("the same during the list", |outcome| vec![quantile_ms(&outcome.stats.gets_during_list.all, 0.999)]),
+    ("the same during compactions", |outcome| vec![quantile_ms(&outcome.stats.gets_during_compaction.all, 0.999)]),
+    ("list, s", |outcome| seconds(outcome.stats.list_time)),
+    ("restart, s", |outcome| seconds(outcome.stats.restart_time)),
+    ("servers' CPU time for a write, us", |outcome| vec![outcome.load.servers_cpu_us / outcome.load.writes]),
+    ("load generator's time for a write, us", |outcome| vec![outcome.load.client_cpu_us / outcome.load.writes]),
+    ("objects at the end, MiB", |outcome| vec![mib(Some(outcome.object_bytes))]),
+    ("peak RSS of each member, with the preload, MiB", |outcome| {
+        outcome.stats.peak_memory.map(|peak| mib(Some(peak))).into()
+    }),
+    ("highest sampled RSS under load, MiB", |outcome| {
+        Outcome::highest(&outcome.samples, |sample, member| Some(sample.memory[member]))
+    }),
+    ("final RSS, MiB", |outcome| Outcome::highest(outcome.last_sample(), |sample, member| Some(sample.memory[member]))),
+    ("peak history, MiB", |outcome| Outcome::highest(&outcome.samples, |sample, member| sample.history_bytes[member])),
+    ("final history, MiB", |outcome| {
+        Outcome::highest(outcome.last_sample(), |sample, member| sample.history_bytes[member])
+    }),
+    ("bytes written for a byte put, preload: by process, by disk", |outcome| write_amplification(&[&outcome.preload])),
+    ("the same under load", |outcome| write_amplification(&[&outcome.load])),
+    ("the same for both", |outcome| write_amplification(&[&outcome.preload, &outcome.load])),
 ];
 
 /// A Markdown table with a column for each system. With two systems, an extra column has the ratios of their values.
@@ -247,7 +255,8 @@ pub fn table(outcomes: &[Outcome]) -> String {
     let mut text = format!("| | {} |\n|{}\n", headings.join(" | "), " --- |".repeat(1 + headings.len()));
     for (rows, is_count) in [(&COUNTS[..], true), (&MEASUREMENTS[..], false)] {
         for (heading, values) in rows {
-            let mut cells: Vec<_> = outcomes.iter().map(|it| cell(values(it), if is_count { 1 } else { 3 })).collect();
+            let mut cells: Vec<_> =
+                outcomes.iter().map(|outcome| cell(values(outcome), if is_count { 1 } else { 3 })).collect();
             if let [ios, etcd] = outcomes {
                 let ratios = values(ios).into_iter().zip(values(etcd)).map(|(ios, etcd)| ios / etcd);
                 cells.push(if is_count { String::new() } else { cell(ratios.collect(), 2) });

@@ -22,18 +22,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Outstanding events count as lost once no event has arrived for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Watches all changes to objects of one kind after `revision`, and never returns. If the stream ends, the watch
+/// Watches all changes to objects of one kind after `revision`, and never returns. If the stream closes, the watch
 /// resumes at the next member.
 pub async fn watch(run: Arc<Run>, api_server: usize, kind: Kind, mut revision: i64) {
     for member in run.members.into_iter().cycle().skip(api_server + kind as usize) {
         // Ignore the error: the checker detects any lost or duplicated events.
-        let _ = follow(&run, member, api_server, kind, &mut revision).await;
+        let _ = watch_at_member(&run, member, api_server, kind, &mut revision).await;
         run.stats().resumed_watches += 1;
         sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn follow(
+/// Watches at one member until the stream closes or fails, and advances `revision` as events arrive.
+async fn watch_at_member(
     run: &Run,
     member: SocketAddr,
     api_server: usize,
@@ -47,19 +48,19 @@ async fn follow(
     let progress = IntervalStream::new(ticks).map(|_| WatchRequest { create: None, progress: Some(()) });
     let requests = tokio_stream::once(WatchRequest { create, progress: None }).chain(progress);
     let mut grpc = Grpc::new(etcd::endpoint(member)?.connect().await?).max_decoding_message_size(usize::MAX);
-    let mut answers = etcd::open::<_, WatchResponse>(&mut grpc, "/etcdserverpb.Watch/Watch", requests).await?;
-    while let Some(answer) = answers.message().await? {
-        if answer.canceled {
+    let mut responses = etcd::open::<_, WatchResponse>(&mut grpc, "/etcdserverpb.Watch/Watch", requests).await?;
+    while let Some(response) = responses.message().await? {
+        if response.canceled {
             // Skip the revisions that were compacted. The checker counts their events as lost.
-            *revision = (answer.compact_revision - 1).max(*revision);
+            *revision = (response.compact_revision - 1).max(*revision);
             break;
         }
-        if answer.events.is_empty() && !answer.created {
-            *revision = answer.header.revision.max(*revision);
+        if response.events.is_empty() && !response.created {
+            *revision = response.header.revision.max(*revision);
         }
         let now = run.created_at.elapsed();
         let mut stats = run.stats();
-        for event in &answer.events {
+        for event in &response.events {
             stats.checker.record_event(api_server, *revision, event);
             *revision = event.kv.mod_revision.max(*revision);
             if let Some(sent_at) = sent_at(&event.kv.value) {

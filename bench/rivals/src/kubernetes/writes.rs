@@ -66,12 +66,12 @@ async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<()
 /// Grants the lease that all Kubernetes `Event` objects share. The lease must outlast the run, because its expiry would
 /// delete many keys at one revision, whereas the checker expects one watch event for each revision.
 pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
-    let request = LeaseGrantRequest { ttl: 3600 + run.length.as_secs() as i64 };
+    let request = LeaseGrantRequest { ttl: 3600 + run.duration.as_secs() as i64 };
     let granted: LeaseGrantResponse = run.client.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
     Ok(granted.id)
 }
 
-/// Sends writes and gets for the length of the run, and waits for their answers.
+/// Sends writes and gets for the duration of the run, and waits for their responses.
 pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
     let heartbeat_share = f64::from(run.options.heartbeats) / 100.0;
     // A node sends a heartbeat every 10 seconds. Its Node object is updated once per 30 heartbeats.
@@ -80,8 +80,8 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
     let limit = if matches!(rate, Rate::Highest) { CLOSED_LOOP_CLIENTS } else { MAX_IN_FLIGHT };
     let in_flight = Arc::new(Semaphore::new(limit as usize));
     // A fixed seed gives all systems the same sequence.
-    let mut random = fastrand::Rng::with_seed(1);
-    let mut turns = [0; 4];
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut write_counts = [0; 4];
     let mut woke_at = start;
     let mut tasks = JoinSet::new();
     for number in 0_u64.. {
@@ -94,20 +94,20 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
             sleep_until(due_at).await;
             woke_at = Instant::now();
         }
-        if start.elapsed() >= run.length {
+        if start.elapsed() >= run.duration {
             break;
         }
         // Do not count the timer's own delay, about a millisecond, as server latency.
         let due_at = due_at.max(woke_at);
-        let kind = match random.f64() {
+        let kind = match rng.f64() {
             share if share < heartbeat_share => Kind::Heartbeat,
             share if share < heartbeat_share + node_share => Kind::Node,
             _ => Kind::Pod,
         };
-        let write = Write { kind, turn: turns[kind as usize], is_stale: random.u8(..100) == 0, lease };
-        turns[kind as usize] += 1;
+        let write = Write { kind, sequence_number: write_counts[kind as usize], is_stale: rng.u8(..100) == 0, lease };
+        write_counts[kind as usize] += 1;
         if number % 20 == 0 {
-            tasks.spawn(reads::get(run.clone(), random.u64(..run.options.nodes), due_at));
+            tasks.spawn(reads::get(run.clone(), rng.u64(..run.options.nodes), due_at));
         }
         let run = run.clone();
         tasks.spawn(async move {
@@ -126,7 +126,7 @@ pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), 
 struct Write {
     kind: Kind,
     /// The number of earlier writes of this kind. This number selects the object to write.
-    turn: usize,
+    sequence_number: usize,
     /// Whether the first compare uses a wrong revision on purpose, as if an API server's cache were out of date.
     is_stale: bool,
     lease: i64,
@@ -137,16 +137,19 @@ impl Write {
     async fn perform(&self, run: &Run) -> Result<u64, BoxError> {
         let objects = run.objects.of(self.kind);
         if self.kind != Kind::Pod {
-            return self.send(run, self.kind, &mut *objects[self.turn % objects.len()].lock().await, Step::Put).await;
+            return self
+                .send(run, self.kind, &mut *objects[self.sequence_number % objects.len()].lock().await, Step::Put)
+                .await;
         }
-        let index =
-            (self.turn / (ACTIVE_PODS * POD_LIFE.len()) * ACTIVE_PODS + self.turn % ACTIVE_PODS) % objects.len();
+        let index = (self.sequence_number / (ACTIVE_PODS * POD_LIFE.len()) * ACTIVE_PODS
+            + self.sequence_number % ACTIVE_PODS)
+            % objects.len();
         let mut pod = objects[index].lock().await;
         // Stagger the pods' steps for a steady mix. No pod starts at the last step (create), because all are preloaded.
         let step = POD_LIFE[(pod.version as usize + index % (POD_LIFE.len() - 1)) % POD_LIFE.len()];
         if step == Step::Event {
             pod.version += 1;
-            let mut event = Object { id: self.turn as u64, ..Default::default() };
+            let mut event = Object { id: self.sequence_number as u64, ..Default::default() };
             return self.send(run, Kind::Event, &mut event, step).await;
         }
         let bytes = self.send(run, Kind::Pod, &mut pod, step).await?;
@@ -205,10 +208,11 @@ fn guarded_txn(key: Vec<u8>, revision: i64, success: Vec<RequestOp>) -> TxnReque
 /// Returns the revision of the write. If the compare fails, the inner error is the key's current entry, or an empty
 /// entry if the key does not exist.
 async fn compare_and_swap(run: &Run, request: &TxnRequest) -> Result<Result<i64, KeyValue>, BoxError> {
-    let mut answer: TxnResponse = run.client.call("/etcdserverpb.KV/Txn", request).await?;
-    if answer.succeeded {
-        return Ok(Ok(answer.header.revision));
+    let mut response: TxnResponse = run.client.call("/etcdserverpb.KV/Txn", request).await?;
+    if response.succeeded {
+        return Ok(Ok(response.header.revision));
     }
-    let mut range = answer.responses.pop().and_then(|response| response.range).ok_or("an answer lacks its range")?;
+    let mut range =
+        response.responses.pop().and_then(|operation| operation.range).ok_or("an answer lacks its range")?;
     Ok(Err(range.kvs.pop().unwrap_or_default()))
 }

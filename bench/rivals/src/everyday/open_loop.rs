@@ -1,7 +1,7 @@
-//! The load: an open loop, which starts each operation when it is due, whether or not earlier ones are done.
+//! An open-loop load generator: it starts each operation when it is due, whether or not earlier ones have completed.
 
 use super::{
-    client::in_time,
+    client::with_timeout,
     matrix::{Contender, Operation},
     operations::Application,
 };
@@ -16,21 +16,24 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// Up to this rate, the contenders take turns operation by operation. Above it, they would disturb each other.
+/// Up to this rate, the operations of the contenders are interleaved. At higher rates the contenders would disturb each
+/// other, so they run one after the other.
 const INTERLEAVED_RATE_MAX: u32 = 10;
-/// How often each operation occurs in a turn, at least.
+/// The minimum number of times that each operation occurs in the mix.
 const SAMPLES_MIN: usize = 4;
-/// The highest rate of each costly operation. With more of them, a small machine would measure overload.
+/// The highest rate of each expensive operation, per second. At a higher rate, a small machine would be overloaded.
 const RARE_RATE_MAX: usize = 10;
 const LOGINS: usize = 3;
 const LOGIN_PAUSE: Duration = Duration::from_millis(40);
-/// etcd writes its database up to 100 ms after a request. That is not to slow the next contender.
-const TURN_PAUSE: Duration = Duration::from_millis(110);
+/// etcd writes to its database up to 100 ms after a request. The pause keeps that write from slowing the next
+/// contender.
+const PAUSE_BETWEEN_CONTENDERS: Duration = Duration::from_millis(110);
 
 pub type Sample = (Contender, Operation, Result<Duration, BoxError>);
 
-/// Gives each application one turn with the mix of `operations`, and one with logins if they are among them.
-pub async fn round(
+/// Runs the mix of `operations` once for each application. If `operations` includes logins, a second pass measures
+/// them.
+pub async fn run_round(
     applications: &[Rc<Application>],
     operations: &[Operation],
     rate: u32,
@@ -39,20 +42,20 @@ pub async fn round(
     let mut samples = Vec::new();
     for group in applications.chunks(if rate <= INTERLEAVED_RATE_MAX { applications.len() } else { 1 }) {
         samples.extend(generate(group, mix.iter().copied(), rate).await?);
-        sleep(TURN_PAUSE).await;
+        sleep(PAUSE_BETWEEN_CONTENDERS).await;
     }
     if operations.contains(&Operation::Login) {
         for application in applications {
-            samples.extend(log_in_beside(application, &mix, rate).await?);
-            sleep(TURN_PAUSE).await;
+            samples.extend(measure_logins_under_load(application, &mix, rate).await?);
+            sleep(PAUSE_BETWEEN_CONTENDERS).await;
         }
     }
-    // Puts may have filled the mix up although they are not asked for.
+    // The mix may have been padded with puts that were not requested. Keep only their failures.
     samples.retain(|(_, operation, outcome)| operations.contains(operation) || outcome.is_err());
     Ok(samples)
 }
 
-/// The operations of one turn, in random order. They last at least a second, and include no login.
+/// Returns the operations of one pass in random order. They last at least a second at `rate`, and include no login.
 fn mix(operations: &[Operation], rate: usize) -> Vec<Operation> {
     use Operation::{Handover, NewClient, Page, Refresh};
     let is_rare = |operation: &Operation| matches!(operation, Page | Refresh | Handover | NewClient);
@@ -69,18 +72,23 @@ fn mix(operations: &[Operation], rate: usize) -> Vec<Operation> {
     mix
 }
 
-/// Times one login after the other while the mix runs. Hashing slows the mix, so only its failures count.
-async fn log_in_beside(application: &Rc<Application>, mix: &[Operation], rate: u32) -> Result<Vec<Sample>, BoxError> {
+/// Measures consecutive logins while the mix runs. Password hashing slows the mix down, so only its failures are
+/// recorded.
+async fn measure_logins_under_load(
+    application: &Rc<Application>,
+    mix: &[Operation],
+    rate: u32,
+) -> Result<Vec<Sample>, BoxError> {
     let is_done = Cell::new(false);
     let mut samples = Vec::new();
     let logins = async {
         for _ in 0..LOGINS {
             sleep(LOGIN_PAUSE).await;
-            samples.push(time(application.clone(), Operation::Login, Instant::now()).await);
+            samples.push(time_operation(application.clone(), Operation::Login, Instant::now()).await);
         }
         is_done.set(true);
     };
-    // The load has an end, or slow logins and a growing backlog would prolong each other.
+    // The load is finite, because otherwise slow logins and a growing backlog would prolong each other.
     let operations = mix.repeat(2).into_iter().take_while(|_| !is_done.get());
     let (load, ()) = tokio::join!(generate(slice::from_ref(application), operations, rate), logins);
     samples.extend(load?.into_iter().filter(|(.., outcome)| outcome.is_err()));
@@ -99,24 +107,24 @@ async fn generate(
     let mut due_at = Instant::now();
     let mut woke_at = Instant::now();
     for (operation, application) in operations.flat_map(|operation| iter::repeat(operation).zip(applications)) {
-        // Fixed gaps would keep in step with the servers' timers.
+        // Randomize the gaps, because fixed gaps could stay in phase with the servers' timers.
         due_at += mean_gap.mul_f64(0.5 + fastrand::f64());
         if due_at > Instant::now() {
             timer.sleep_until(due_at).await?;
             woke_at = Instant::now();
         }
-        // The timer's own delay is not the server's latency.
-        tasks.spawn_local(time(application.clone(), operation, due_at.max(woke_at)));
+        // Measure from the wake-up, so that a late timer does not count as latency of the server.
+        tasks.spawn_local(time_operation(application.clone(), operation, due_at.max(woke_at)));
     }
     Ok(tasks.join_all().await)
 }
 
-async fn time(application: Rc<Application>, operation: Operation, due_at: Instant) -> Sample {
-    let done_at = in_time(application.perform(operation)).await;
+async fn time_operation(application: Rc<Application>, operation: Operation, due_at: Instant) -> Sample {
+    let done_at = with_timeout(application.perform(operation)).await;
     (application.contender, operation, done_at.map(|done_at| done_at - due_at))
 }
 
-/// The timers of tokio round up to milliseconds, which would send 1,000 requests a second in bursts.
+/// A precise timer. Those of tokio round up to milliseconds, which would send 1,000 requests a second in bursts.
 struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
@@ -145,7 +153,10 @@ mod tests {
     fn mix_has_every_operation_but_login() {
         let counts = |operations, rate| -> Vec<usize> {
             let mix = mix(operations, rate);
-            Operation::value_variants().iter().map(|kind| mix.iter().filter(|it| *it == kind).count()).collect()
+            Operation::value_variants()
+                .iter()
+                .map(|kind| mix.iter().filter(|operation| *operation == kind).count())
+                .collect()
         };
         assert_eq!(counts(Operation::value_variants(), 10), [4, 4, 4, 4, 4, 4, 4, 4, 4, 0, 4]);
         assert_eq!(counts(Operation::value_variants(), 1000), [160, 160, 160, 160, 10, 160, 160, 10, 10, 0, 10]);
