@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. Load them with `rule_files`, and scrape /metrics of every member under one job for each
-# cluster. Each finding of `ios doctor` has an alert with the same name, and `runbook` names its section in the docs.
+# cluster. Each diagnostic of `ios doctor` has an alert with the same name, and `runbook` names its section in the docs.
 # `ios doctor --endpoints HOST:PORT` prints the next step; any member's client address will do.
 groups:
   - name: ios-members

@@ -1,6 +1,6 @@
-# A sweep of a million seeds over a hundred pods. docs/testing/simulator.md says how it works and what becomes of the
-# reports.
-# The image holds the binary `sim` and a shell; the claim is a volume that many pods can write to.
+# A sweep of a million seeds over a hundred pods. docs/testing/simulator.md says how it works and how the reports are
+# merged. The image holds the binary `sim` and a shell; the PersistentVolumeClaim is a volume that many pods can write
+# to.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -12,7 +12,8 @@ spec:
   backoffLimitPerIndex: 5
   podFailurePolicy:
     rules:
-      # 1: a property was violated. That is a finding, saved with the report; running the shard again finds it again.
+      # Exit code 1 means that a property was violated. The failure is saved with the report, and a retry of the shard
+      # would only find it again.
       - action: FailIndex
         onExitCodes:
           containerName: sim

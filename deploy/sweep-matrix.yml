@@ -1,4 +1,4 @@
-# A sweep in twenty CI jobs, and one that merges what they report. docs/testing/simulator.md says how it works.
+# A sweep in twenty CI jobs, and one job that merges their reports. docs/testing/simulator.md says how it works.
 name: sweep
 on:
   schedule:
@@ -14,7 +14,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: cargo build --release -p sim
-      # Seeds that no night before has tried. 3: the hour is over, which is as good an end as any.
+      # Uses seeds that no earlier night has tested. Exit code 3 means that the time limit was reached, which is not a
+      # failure.
       - run: |
           first=$((GITHUB_RUN_NUMBER * 10000000))
           target/release/sim --seeds "$first..$((first + 10000000))" --shard "${{ matrix.index }}/20" \

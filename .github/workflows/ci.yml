@@ -33,17 +33,17 @@ jobs:
   tier:
     runs-on: ubuntu-latest
     timeout-minutes: 360
-    # The tests install Debian packages, mount file systems and make namespaces.
+    # The tests install Debian packages, mount file systems and create namespaces.
     container:
       image: rust:1-bookworm
-      # The kubelet's overlays lie in /tmp, which therefore must not be an overlay itself.
+      # The kubelet's overlay mounts are in /tmp, which therefore must not be an overlay itself.
       options: --privileged --init --volume /tmp
     env:
       TIER: ${{ inputs.tier || github.ref_type == 'tag' && 'release' || github.event.schedule && 'nightly' || 'gate' }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The test of upgrades builds an earlier commit.
+          # The upgrade test builds an earlier commit, so it needs the full history.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:

@@ -1,4 +1,4 @@
-# Sourced by the scripts that try the image and the chart.
+# Sourced by the scripts that test the image and the chart.
 
 step() { echo "== $1 (at $SECONDS s)"; }
 

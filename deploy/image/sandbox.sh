@@ -48,7 +48,7 @@ finish() {
         done >&2
         tail -v -n 8 "$scratch"/*.log >&2 || true
     fi
-    # Their control groups would outlast the namespaces.
+    # Removes the containers, because their control groups would outlast the namespaces.
     podman rm --all --force --time 0 >/dev/null || true
     if [ $code = 0 ]; then echo "ok in $SECONDS s"; else echo "FAILED"; fi
 }

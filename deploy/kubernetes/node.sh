@@ -60,7 +60,7 @@ if [ $$ != 1 ]; then
     clean_up() {
         for job in $(jobs -pr); do kill -KILL "$job"; done
         for group in "${groups[@]}"; do [ ! -d "$group" ] || eventually find "$group" -type d -delete; done
-        # The kernel refuses this while another node uses the controller.
+        # The kernel rejects this while another node uses the controller.
         for controller in "${enabled[@]}"; do echo "-$controller" >$cgroups/cgroup.subtree_control || true; done
         rm -rf "$scratch"
     }
@@ -139,7 +139,7 @@ hide_machine() {
         echo "${setting#*=}" >"sysctl/${setting##*/}"
         mount --bind "sysctl/${setting##*/}" "/proc/sys/${setting%=*}"
     done
-    # Before /usr/libexec is hidden, where parts of the compiler may lie.
+    # Compiles this before /usr/libexec is hidden, because parts of the compiler may be there.
     cc -static -x c -o bin/pause - <<<'int pause(void); int main(void) { for (;;) pause(); }'
     mount --bind lib /var/lib
     mount --bind log /var/log
@@ -195,7 +195,7 @@ load_images() {
     done
 }
 
-# Usage: make_image PROGRAM NAME    The programs of conda-forge need no library, but they need the loader.
+# Usage: make_image PROGRAM NAME    The binaries of conda-forge need no library, but they need the loader.
 make_image() (
     mkdir "$1" && cd "$1" || exit
     tar --create --dereference --file layer.tar --directory "$(dirname "$(type -P "$1")")" "$1" \
@@ -208,7 +208,7 @@ END
     tar --create --remove-files -- * | ctr images import - >/dev/null
 )
 
-# Services, names and volumes. Names are cached for 30 s, as is usual, and so is their absence.
+# Starts what Services, DNS and volumes need. DNS responses, including negative ones, are cached for the usual 30 s.
 start_addons() {
     kube-proxy --kubeconfig $KUBECONFIG --proxy-mode nftables --conntrack-max-per-core 0 --oom-score-adj 0 \
         --cluster-cidr 10.244.0.0/24 >proxy.log 2>&1 &

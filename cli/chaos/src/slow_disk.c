@@ -59,8 +59,8 @@ ssize_t write(int file, const void *bytes, size_t count) {
     return throttle(file, real_write(file, bytes, count));
 }
 
-ssize_t writev(int file, const struct iovec *pieces, int count) {
-    return throttle(file, real_writev(file, pieces, count));
+ssize_t writev(int file, const struct iovec *chunks, int count) {
+    return throttle(file, real_writev(file, chunks, count));
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {

@@ -1,7 +1,7 @@
 apiVersion: v2
 name: ios
 description: Ios, a replicated key-value store that clients of etcd can use
-# deploy/helm/package replaces both with the version of the program.
+# deploy/helm/package replaces both versions with the version of the binary.
 version: 0.0.0
 appVersion: latest
 # For the hook that sleeps before a member stops.

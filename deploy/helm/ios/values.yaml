@@ -3,12 +3,14 @@
 # The number of members. `helm upgrade` with another number adds or removes members.
 members: 3
 
-# The zones and the roles of the members, by id, such as [west, west, east] and [preferred, preferred, voter]. They count
-# at the bootstrap and for a new member; `ios member set` changes them. A zone only names where the member's volume is.
+# The zones and the roles of the members, by id, such as [west, west, east] and [preferred, preferred, voter]. They
+# apply at the bootstrap and for a new member; `ios member set` changes them. A zone only names where the member's
+# volume is.
 zones: []
 roles: []
 
-# How long an updated pod is ready before the next one stops. It should exceed the time for which DNS answers are cached.
+# How long an updated pod is ready before the next one stops. It should exceed the time for which DNS responses are
+# cached.
 minReadySeconds: 35
 
 image:
@@ -32,8 +34,8 @@ networkPolicy:
   clients: []
   metrics: []
 
-# The tables cluster, node, timing and journal of ios.toml, such as {node: {history_time: 1h}}. The table cluster counts
-# only at the bootstrap.
+# The tables cluster, node, timing and journal of ios.toml, such as {node: {history_time: 1h}}. The table cluster
+# applies only at the bootstrap.
 settings: {}
 
 # A member takes half of the memory limit as its budget, and almost a quarter as its quota. There is no limit on

@@ -1,15 +1,18 @@
 // Requests to the member that has served the page. docs/reference/openapi.json describes them.
 //
-// The token travels in a header and never in a cookie, so no other site can make the browser send it.
+// The token is sent in a header and never in a cookie, so no other site can make the browser send it.
 
 import { fromText } from "./bytes.js";
 
-/** Whether `ios ui` has served the page. It adds the credentials, and the token is its own secret. */
+/**
+ * Whether `ios ui` has served the page. In that case `ios ui` adds the user's credentials, and the token is a secret of
+ * `ios ui` itself.
+ */
 export const isLocal = "local" in document.body.dataset;
-// Not `localStorage`: a tab that an earlier owner of this port has served could read that.
+// Not `localStorage`, because a tab that was opened from an earlier server on this port could read the token there.
 const storage = sessionStorage;
 const STALE = { "Ios-Read": "stale" };
-/** A request may take this long, unless the member stops answering `whoAmI`. */
+/** A request may take this long, unless the member stops responding to `whoAmI`. */
 const TIMEOUT_MAX_MS = 300_000;
 /** Twice the longest timeout of a member. */
 const WHO_AM_I_MAX_MS = 120_000;
@@ -17,13 +20,13 @@ const WHO_AM_I_MAX_MS = 120_000;
 /** A login that has no token yet, because issuing one needs a quorum. It is never stored. */
 let login;
 let hasLeader = true;
-/** The cluster has left a request unanswered, and has not confirmed a read since. */
+/** True if a request has failed as unavailable, and no linearizable read has succeeded since. */
 let isInDoubt = false;
 let isRecovering = false;
 let whoAmITimeoutMs = 15_000;
 let memberGone = new AbortController();
 
-/** Whether calls read the member's own copy of the data. They cannot write meanwhile. */
+/** Whether calls read the member's local copy of the data, which may be stale. No writes are possible in that state. */
 export const isStale = () => !hasLeader || isInDoubt;
 
 /** `kind` is "login", "forbidden", "unavailable", "gone" or "refused". */
@@ -50,7 +53,8 @@ function authorization() {
 async function request(path, options, timeoutMs = TIMEOUT_MAX_MS) {
   const headers = { ...authorization(), ...options.headers };
   const signal = AbortSignal.any([memberGone.signal, AbortSignal.timeout(timeoutMs)]);
-  let response, body;
+  let response;
+  let body;
   try {
     response = await fetch(`../${path}`, { ...options, headers, signal });
     body = await (response.headers.get("Content-Type") === "application/json" ? response.json() : response.text());
@@ -59,7 +63,7 @@ async function request(path, options, timeoutMs = TIMEOUT_MAX_MS) {
   }
   if (response.ok) return body;
   const kind = kindOf(response.status, body.message ?? body);
-  // Only members answer in JSON. If they refuse the credentials of `ios ui`, a new link does not help.
+  // Only members respond in JSON. If they reject the credentials of `ios ui`, a new link does not help.
   throw new ApiError(isLocal && kind === "login" && body.message ? "refused" : kind, body.message ?? body);
 }
 
@@ -88,11 +92,15 @@ export async function* pages(method, message, signal) {
   }
 }
 
-/** Asks for the user and the state of the member. All other requests follow the answer. */
+/**
+ * Fetches the current user and the state of the member. The response decides whether other requests are sent as stale
+ * reads.
+ */
 export async function whoAmI() {
   try {
     const caller = await post("ios/whoami", {}, isStale() && STALE, whoAmITimeoutMs);
-    [hasLeader, whoAmITimeoutMs] = [Boolean(caller.leader), 2 * caller.timeout_ms];
+    hasLeader = Boolean(caller.leader);
+    whoAmITimeoutMs = 2 * caller.timeout_ms;
     if (!caller.user) login = undefined;
     if (hasLeader && !isRecovering) recover();
     return caller;
@@ -100,13 +108,17 @@ export async function whoAmI() {
     isInDoubt ||= error.kind === "unavailable";
     if (error.kind === "gone") {
       memberGone.abort();
-      [memberGone, whoAmITimeoutMs] = [new AbortController(), Math.min(2 * whoAmITimeoutMs, WHO_AM_I_MAX_MS)];
+      memberGone = new AbortController();
+      whoAmITimeoutMs = Math.min(2 * whoAmITimeoutMs, WHO_AM_I_MAX_MS);
     }
     throw error;
   }
 }
 
-/** Does what has waited for a quorum: ends the doubt, and exchanges the password for a token. */
+/**
+ * Runs the steps that need a quorum: confirms that linearizable reads work again, and exchanges the password for a
+ * token.
+ */
 async function recover() {
   isRecovering = true;
   try {

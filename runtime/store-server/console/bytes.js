@@ -7,7 +7,8 @@ const escaped = (bytes) => bytes.replace(/./gs, (byte) => `\\x${hexOf(byte)}`);
 
 /** The API omits empty fields. */
 export const fromBase64 = (text = "") => atob(text);
-export const fromText = (text) => Array.from(new TextEncoder().encode(text), (it) => String.fromCharCode(it)).join("");
+export const fromText = (text) =>
+  Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 
 function decode(bytes) {
   if (!/[\x80-\xff]/.test(bytes)) return bytes;
@@ -21,10 +22,14 @@ function decode(bytes) {
 /** The text of a value, or null if it is binary. */
 export const toText = (bytes) => (/[\0-\x08\x0b\x0c\x0e-\x1f]/.test(bytes) ? null : decode(bytes));
 
-/** Writes invisible characters as `\xNN`. Those that reverse the text would let one name pass for another. */
-export const visible = (text = "") => text.replace(/[\p{Cc}\p{Cf}]|\\(?=x)/gu, (it) => escaped(fromText(it)));
+/**
+ * Escapes invisible characters as `\xNN`, because those that reverse the text direction could make one name look like
+ * another.
+ */
+export const visible = (text = "") =>
+  text.replace(/[\p{Cc}\p{Cf}]|\\(?=x)/gu, (character) => escaped(fromText(character)));
 
-/** Any bytes as one line. `parse` is the inverse. */
+/** Formats arbitrary bytes as one line of text. `parse` is the inverse. */
 export function show(bytes) {
   const text = decode(bytes);
   return text === null ? bytes.replace(/[^ -~]|\\(?=x)/g, escaped) : visible(text);

@@ -27,9 +27,9 @@ function segments(points) {
  */
 export function chart(points, series, format, cursor) {
   const end = points.at(-1).time_ms;
-  const span = Math.max(end - points[0].time_ms, SPAN_MIN_MS);
+  const rangeMs = Math.max(end - points[0].time_ms, SPAN_MIN_MS);
   const top = axisTop(Math.max(...series.flatMap(([, read]) => points.map((point) => read(point) ?? 0))));
-  const x = (point) => 100 - (100 * (end - point.time_ms)) / span;
+  const x = (point) => 100 - (100 * (end - point.time_ms)) / rangeMs;
   const selected = points.find((point) => point.time_ms >= cursor.time) ?? points.at(-1);
   const color = (position) => ({ class: `series-${position % COLORS}` });
 
@@ -46,13 +46,13 @@ export function chart(points, series, format, cursor) {
     h("span", h("i", color(position)), name, h("b", Number.isFinite(read(selected)) ? format(read(selected)) : "–"));
   const onpointermove = ({ clientX, currentTarget }) => {
     const { right, width } = currentTarget.getBoundingClientRect();
-    cursor.move(end - (span * (right - clientX)) / width);
+    cursor.move(end - (rangeMs * (right - clientX)) / width);
   };
   const frame = { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" };
   const grid = GRID.map((level) => h("path.grid", { d: `M0,${100 * level}H100` }));
   const crosshair = cursor.time && h("path.cursor", { d: `M${x(selected)},0V100` });
   const values = GRID.map((level) => h("span", level ? format(level * top) : "0"));
-  const times = (cursor.time ? [selected.time_ms] : [end - span, end - span / 2, end]).map(timeOfDay);
+  const times = (cursor.time ? [selected.time_ms] : [end - rangeMs, end - rangeMs / 2, end]).map(timeOfDay);
   return h(
     "div.chart",
     h("div.y-axis", values),

@@ -1,4 +1,4 @@
-// Modal forms. Every write of the console is confirmed in one, so no address can cause a write.
+// Modal forms. Every write of the console is confirmed in one, so opening a URL can never cause a write.
 
 import { h, patch } from "./dom.js";
 import { sentence } from "./format.js";
@@ -30,7 +30,8 @@ export function openDialog(view, draw, submit) {
 
   async function onsubmit(event) {
     event.preventDefault();
-    [isBusy, error] = [true, undefined];
+    isBusy = true;
+    error = undefined;
     redraw();
     try {
       const message = await submit(Object.fromEntries(new FormData(event.target)));

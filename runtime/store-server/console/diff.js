@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { plural } from "./format.js";
 
 const CONTEXT_LINES = 2;
-/** The comparison takes quadratic time, so it covers this many lines from the first difference on. */
+/** The comparison takes quadratic time, so it covers this many lines after the first difference. */
 const COMPARED_LINES_MAX = 400;
 const INDENT_MAX = 32;
 export const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
@@ -36,7 +36,7 @@ function linesOf(values) {
   return texts.map((text) => text?.split("\n") ?? []);
 }
 
-/** Each line with its tag, by the longest common subsequence. */
+/** Compares two lists of lines by their longest common subsequence. Returns each line with its HTML tag. */
 function compare(old, next) {
   const common = Array.from({ length: old.length + 1 }, () => new Uint16Array(next.length + 1));
   for (let i = old.length - 1; i >= 0; i--) {

@@ -1,4 +1,5 @@
-// Numbers and times for people. Each function takes a field of the API: a number, a string, or nothing for zero.
+// Formats numbers and times for display. Each function takes a field of the API: a number, a string, or nothing for
+// zero.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
@@ -26,7 +27,7 @@ export function duration(ms = 0) {
   return seconds < 48 * 3600 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
 }
 
-/** Ages follow the clock of the member, because that of the browser may be wrong. */
+/** Ages are computed with the member's clock, because the browser's clock may be wrong. */
 export function setClock(memberMs) {
   clockOffsetMs = memberMs - Date.now();
 }

@@ -6,7 +6,10 @@ const INTERVAL_MS = 2000;
 /** The time between two partial results. Drawing one after each page would take longer than the scan. */
 const PROGRESS_MS = 700;
 
-/** The result of `load`, which runs again and again. After a failure, `value` stays and `error` is set. */
+/**
+ * The result of `load`, which is called periodically. After a failure, `value` keeps the last result and `error` is
+ * set.
+ */
 class Resource {
   value;
   error;
@@ -49,7 +52,8 @@ class Resource {
     );
     if (signal.aborted) return;
     Object.assign(this, result, { isLoading: false });
-    // A long scan is repeated less often. A denial is not repeated, because each is a line in the audit log.
+    // A long scan is repeated less often. A denied request is not retried, because each denial adds a line to the audit
+    // log.
     if (!["login", "forbidden"].includes(this.error?.kind)) this.#schedule(INTERVAL_MS * Math.max(1, pageCount));
     this.#redraw();
   }
@@ -59,7 +63,7 @@ class Resource {
   }
 }
 
-/** The resources of one address of the console. */
+/** The resources that belong to one URL of the console. */
 export class View {
   #resources = new Map();
 

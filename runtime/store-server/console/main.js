@@ -1,6 +1,6 @@
 // The frame of the console: navigation, login, and the state of the member that has served it.
 //
-// A page is a function of a view, the parameters in the address, and the caller. It returns a function that draws it.
+// A page is a function of a view, the parameters in the URL, and the caller. It returns a function that draws it.
 
 import { call, callLocally, forgetLogin, isLocal, isStale, redeemLink, whoAmI } from "./api.js";
 import { fromUrl, visible } from "./bytes.js";
@@ -21,7 +21,7 @@ import { empty, href, iconButton, loaded, notice, prose } from "./widgets.js";
 
 const MENU = { overview, events, keys, history, locks, clients, access };
 const FOR_MONITORS = ["overview", "events"];
-/** These ask the members about themselves, so they are current without a leader. */
+/** These pages show what the members report about themselves, so they are up to date even without a leader. */
 const NEVER_STALE = [...FOR_MONITORS, "clients"];
 const PAGES = new Map(Object.entries({ ...MENU, key }));
 const notFound = () => () => empty("search", "No such page", "Choose one from the menu.");
@@ -32,7 +32,7 @@ const drawLogin = login(identity, redraw);
 let page;
 let pageCount = 0;
 let wasStale = false;
-/** The members, for the time when this one is gone. */
+/** The member list, kept so that the console can link to other members if this one becomes unreachable. */
 let members = [];
 
 async function identify() {
@@ -54,7 +54,8 @@ async function identify() {
 function openPage(caller) {
   const [path, query = ""] = location.hash.slice(2).split("?");
   const parameters = Object.fromEntries(query.split("&").map((pair) => pair.split("=").map(fromUrl)));
-  const [name, view] = [path || (caller.isMonitor ? "overview" : "keys"), new View(redraw)];
+  const name = path || (caller.isMonitor ? "overview" : "keys");
+  const view = new View(redraw);
   const draw = (PAGES.get(name) ?? notFound)(view, parameters, caller);
   document.title = `${PAGES.has(name) ? sentence(name) : "No such page"} · Ios`;
   page = { section: name === "key" ? "keys" : name, view, draw, user: caller.user, id: `page-${++pageCount}` };
@@ -104,15 +105,18 @@ function sidebar({ member, leader, user, by_certificate, isMonitor }) {
 function banner({ member, leader, revision = 0, isMonitor }, showsStaleData) {
   if (identity.error?.kind === "unavailable" && !isMonitor) return notice("bad", "No leader.", prose(LEADERLESS_LOGIN));
   if (identity.error && isLocal) {
-    const advice = prose("This is the last state, and the console keeps trying while `ios ui` runs.");
-    return notice("bad", "The cluster does not answer.", advice, h("p", sentence(identity.error.message)));
+    const hint = prose("This is the last state, and the console keeps trying while `ios ui` runs.");
+    return notice("bad", "The cluster does not answer.", hint, h("p", sentence(identity.error.message)));
   }
   if (identity.error) {
-    const others = members.filter((it) => it.name !== member && /^https?:\/\//.test(it.clientURLs?.[0]));
-    const links = others.map((it) => [" ", h("a", { href: `${it.clientURLs[0]}/ui/${location.hash}` }, it.name)]);
-    const advice = links.length > 0 && [" Other members:", links];
+    const others = members.filter((other) => other.name !== member && /^https?:\/\//.test(other.clientURLs?.[0]));
+    const links = others.map((other) => [
+      " ",
+      h("a", { href: `${other.clientURLs[0]}/ui/${location.hash}` }, other.name),
+    ]);
+    const hint = links.length > 0 && [" Other members:", links];
     const problem = identity.error.kind === "gone" ? "does not answer" : `refuses: ${identity.error.message}`;
-    return notice("bad", `${member} ${problem}.`, "This is its last state, and the console keeps trying.", advice);
+    return notice("bad", `${member} ${problem}.`, "This is its last state, and the console keeps trying.", hint);
   }
   if (!isStale()) return false;
   return notice(
@@ -125,7 +129,8 @@ function banner({ member, leader, revision = 0, isMonitor }, showsStaleData) {
 }
 
 function redraw() {
-  const [app, caller] = [document.getElementById("app"), identity.value];
+  const app = document.getElementById("app");
+  const caller = identity.value;
   if (["login", "forbidden"].includes(identity.error?.kind)) {
     closePage();
     patch(app, drawLogin());
@@ -133,12 +138,12 @@ function redraw() {
     return;
   }
   if (!caller) {
-    const refusal = identity.error?.kind === "unavailable" && empty("alert", "No leader", LEADERLESS_LOGIN);
-    return patch(app, h("div.alone", refusal || loaded(identity)));
+    const noLeaderNotice = identity.error?.kind === "unavailable" && empty("alert", "No leader", LEADERLESS_LOGIN);
+    return patch(app, h("div.alone", noLeaderNotice || loaded(identity)));
   }
   if (page?.user !== caller.user) closePage();
   if (!page) openPage(caller);
-  // Requests that wait for the lost leader start again.
+  // Restarts the requests that are waiting for a leader that has been lost.
   if (wasStale !== isStale()) page.view.refresh();
   wasStale = isStale();
   const showsStaleData = page.view.isStale && !NEVER_STALE.includes(page.section);

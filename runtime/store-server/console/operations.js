@@ -1,14 +1,17 @@
-// An operation is all that one command has written. `cli/ios/src/kv_commands/operations.rs` explains its mark.
+// An operation is the set of changes that one command has written. `cli/ios/src/kv_commands/operations.rs` explains the
+// marker in the author's name that identifies it.
 
 import { call, pages } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 
-/** This much of a name is recorded even after the longest mark. */
+/** This many bytes of a program's name are recorded even after the longest marker. */
 const COMPARED_BYTES = 42;
 
 export const selectionOf = ({ key, prefix }) => ({ key: btoa(key ?? prefix), prefix: key === undefined });
 
-/** The operation of a change: its `id`, the revision `start` before which it has nothing, and its plain `author`. */
+/**
+ * The operation of a change: its `id`, the revision `start` at which it begins, and its `author` without the marker.
+ */
 export function operationOf({ revision, author }) {
   const [, first, name] = /^#(\d+) (.*)/.exec(author?.program) ?? [];
   const isMarked = first !== undefined && BigInt(first) <= BigInt(revision);
@@ -17,16 +20,16 @@ export function operationOf({ revision, author }) {
   return { id, start: BigInt(start), isMarked, author: { ...author, program } };
 }
 
-/** The headers that make the next writes one operation. */
+/** The headers that group the following writes into one operation. */
 export async function newOperation(scope) {
   const { revision } = await call("ios/history", { ...selectionOf(scope), before_revision: 1 });
   return { "X-User-Agent": `#${BigInt(revision) + 1n} browser` };
 }
 
-export function commonPrefix(one, other) {
+export function commonPrefix(first, other) {
   let length = 0;
-  while (length < one.length && one[length] === other[length]) length += 1;
-  return one.slice(0, length);
+  while (length < first.length && first[length] === other[length]) length += 1;
+  return first.slice(0, length);
 }
 
 /**

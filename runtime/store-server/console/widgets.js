@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { age, dateAndTime, sentence } from "./format.js";
 import { icon } from "./icons.js";
 
-/** The address of a view. The parameters are bytes. */
+/** The URL of a view. The parameters are bytes. */
 export function href(page, parameters = {}) {
   const pairs = Object.entries(parameters).filter(([, value]) => value);
   const query = pairs.map(([name, value]) => `${name}=${toUrl(String(value))}`).join("&");
@@ -22,7 +22,7 @@ export const keyLink = (key, prefix = "") =>
 export const meter = (part, whole) => h("span.meter", h("span", { style: `width: ${(100 * part) / (whole || 1)}%` }));
 export const ago = (ms) => (ms ? h("time", { title: dateAndTime(ms) }, `${age(ms)} ago`) : muted("time unknown"));
 
-/** Messages of members have commands between backticks. */
+/** Renders the commands that members put between backticks in their messages as code. */
 export const prose = (text) => text.split("`").map((part, position) => (position % 2 ? h("code", part) : part));
 
 export const heading = (title, subtitle, ...actions) =>
@@ -40,7 +40,7 @@ export function notice(tone, title, ...content) {
 export const empty = (symbol, title, text, ...actions) =>
   h("div.empty", icon(symbol), h("h3", title), h("p", prose(text)), actions);
 
-/** Draws a resource in each of its states. `whenForbidden` says which right is missing. */
+/** Draws a resource in each of its states. `whenForbidden` says which permission is missing. */
 export function loaded({ value, error }, draw, whenForbidden = () => forbidden("Your roles do not allow this.")) {
   if (error?.kind === "forbidden") return whenForbidden();
   if (value !== undefined) {
@@ -70,7 +70,7 @@ export function tabs(page, parameters, name, choices) {
   return h("div.tabs", (Array.isArray(choices) ? choices : Object.entries(choices)).map(tab));
 }
 
-/** A field whose Enter goes to the address `target(bytes)`. */
+/** A filter field. Pressing Enter navigates to the URL `target(bytes)`. */
 export function filter(label, bytes, target) {
   const onsubmit = (event) => {
     event.preventDefault();
@@ -90,7 +90,7 @@ export function breadcrumbs(page, key) {
   return h("div.breadcrumbs", h("a", { href: href(page) }, "All keys"), crumbs);
 }
 
-/** Names a client. Only its user is verified: it chooses the name of its program itself. */
+/** Shows a client. Only the user name is verified, because a client reports the name of its program itself. */
 export function client({ user, program, address } = {}) {
   const shortProgram = program?.startsWith("Mozilla/5.0 (") ? "browser" : program;
   const [name, ...details] = [user, shortProgram, address].filter(Boolean).map(visible);

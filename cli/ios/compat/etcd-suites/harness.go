@@ -1,5 +1,5 @@
 // Package integration runs etcd's own tests against any server. It replaces etcd's in-process cluster: each test gets a
-// new cluster of separate processes of the program $SERVER, which takes etcd's flags.
+// new cluster of separate processes of the binary $SERVER, which takes etcd's flags.
 package integration
 
 import (
@@ -354,7 +354,7 @@ func (m *member) Terminate(t testing.TB) { m.Stop(t) }
 func (m *member) WaitOK(t testing.TB) {
 	m.retry(t, func(ctx context.Context, client *clientv3.Client) error {
 		_, err := client.Get(ctx, "/")
-		// With authentication on, this refusal shows that the member serves.
+		// With authentication enabled, this error shows that the member is serving requests.
 		if err == rpctypes.ErrUserEmpty {
 			return nil
 		}
@@ -368,7 +368,7 @@ func (c *ClusterV3) Client(i int) *clientv3.Client { return c.clients[i] }
 func (m *member) Pause()                           { m.server.Process.Signal(syscall.SIGSTOP) }
 func (m *member) Resume()                          { m.server.Process.Signal(syscall.SIGCONT) }
 
-// DropConnections has the kernel reset the server's connections.
+// DropConnections makes the kernel reset the server's connections.
 func (m *member) DropConnections() {
 	exec.Command("ss", "-K", "sport", "=", fmt.Sprint(m.port)).Run()
 }
@@ -477,5 +477,5 @@ func (c *ClusterV3) MustNewMember(t testing.TB, added *clientv3.MemberAddRespons
 }
 func (m *member) Launch() error { return m.Restart(nil) }
 
-// TransferLeadership only lets tests compile that need a server in the same process. They are left out.
+// TransferLeadership exists only so that tests which need an in-process server compile. Those tests are not run.
 func (s remote) TransferLeadership() error { panic("not offered by this harness") }

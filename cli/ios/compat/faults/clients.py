@@ -1,6 +1,6 @@
 """Five programs on the library aetcd, each with one classic bug: clients.py NAME SECONDS [repaired]
 
-Each checks its own result, and passes on a cluster without faults. `REPAIRED` marks all that its twin does otherwise.
+Each checks its own result, and passes on a cluster without faults. `REPAIRED` marks what the fixed version does differently.
 """
 
 import asyncio
@@ -15,7 +15,9 @@ import aetcd
 from aetcd import rpc
 from aetcd.exceptions import ClientError, RevisionCompactedError, UnauthenticatedError
 
-NAME, END, REPAIRED = sys.argv[1], time.monotonic() + float(sys.argv[2]), sys.argv[3:] == ["repaired"]
+NAME = sys.argv[1]
+END = time.monotonic() + float(sys.argv[2])
+REPAIRED = sys.argv[3:] == ["repaired"]
 PATIENCE = 10  # Seconds after which a program that makes no progress has failed.
 
 
@@ -99,17 +101,17 @@ async def check_mirror(etcd, reads_again, keeps_revision):
 
 
 async def ignored_compaction(etcd):
-    """Asks for a compacted revision again and again."""
+    """Requests a compacted revision again and again."""
     await check_mirror(etcd, reads_again=REPAIRED, keeps_revision=True)
 
 
 async def forgotten_revision(etcd):
-    """Resumes a broken watch at the present."""
+    """Resumes a broken watch at the current revision, and so misses events."""
     await check_mirror(etcd, reads_again=True, keeps_revision=REPAIRED)
 
 
 async def ignored_lease(etcd):
-    """Works on after the lease of its lock has ended."""
+    """Keeps working after the lease of its lock has expired."""
     tx = etcd.transactions
 
     async def keep_alive(lease):
@@ -145,7 +147,7 @@ async def ignored_lease(etcd):
 
 
 async def stale_token(etcd):
-    """Logs in once, and keeps that token for ever."""
+    """Logs in once, and keeps that token forever."""
     await etcd.connect()
     auth = rpc.AuthStub(etcd.channel)
     await auth.UserAdd(rpc.AuthUserAddRequest(name="root", password="secret"))
@@ -153,22 +155,22 @@ async def stale_token(etcd):
     await auth.AuthEnable(rpc.AuthEnableRequest())
     root = connect(username="root", password="secret")
 
-    async def beat(refusals):
+    async def beat(rejections):
         try:
             await root.put(b"heartbeat", b"")
         except UnauthenticatedError as error:
-            assert next(refusals) < 5, f"a request keeps failing: {error}"
+            assert next(rejections) < 5, f"a request keeps failing: {error}"
             if REPAIRED:
                 await root.close()  # The next call logs in.
             raise
 
     async for _ in rounds():
-        refusals = itertools.count()
-        await retry(lambda: beat(refusals))
+        rejections = itertools.count()
+        await retry(lambda: beat(rejections))
 
 
 async def main():
-    # aetcd can swallow the cancellation of a watching task, and an orderly exit would then wait for ever.
+    # aetcd can swallow the cancellation of a watching task, and an orderly exit would then wait forever.
     try:
         await globals()[NAME](connect())
     except Exception:

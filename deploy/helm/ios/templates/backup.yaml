@@ -8,7 +8,7 @@
 {{- range until (int .Values.members) }}
 {{- $endpoints = append $endpoints (printf "%s:8080" (include "ios.host" (list $ .))) }}
 {{- end }}
-# The follower has no state, and two may run at once, as during an update.
+# The archive writer has no state, and two may run at the same time, as during an update.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -4,7 +4,7 @@
 {{- end }}
 {{- $member := list . "member" }}
 {{- $secrets := .Values.tls.enabled | ternary (list "trust" "members" "root") list }}
-# The pods do not depend on the number of members except by this file, so another number restarts none.
+# The pods depend on the number of members only through this file, so changing that number restarts no pod.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -27,7 +27,7 @@ spec:
   ports:
     - { name: client, port: 8080 }
 ---
-# A name for each member. Members must find each other before any of them is ready.
+# A DNS name for each member. Members must find each other before any of them is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -98,7 +98,8 @@ spec:
             - name: IOS_ID
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
-            # The pod's own name may be known only later, and `kubectl port-forward` comes by loopback.
+            # Listen on all addresses, because the pod's own name may not resolve yet, and `kubectl port-forward`
+            # connects through loopback.
             - { name: IOS_LISTEN_CLIENT, value: "0.0.0.0:8080" }
             - { name: IOS_LISTEN_PEER, value: "0.0.0.0:8090" }
             {{- include "ios.settings" . | nindent 12 }}

@@ -23,9 +23,9 @@ import {
   table,
 } from "../widgets.js";
 
-/** Each row costs a request. The filter finds the others. */
+/** Each row costs a request, so the list is limited. The user can reach the other rows with the filter. */
 const ROWS_MAX = 64;
-const RIGHTS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+const PERMISSION_LABELS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 const BUILT_IN = new Map([
   ["root", "Everything"],
   ["ios:monitor", "Status, findings and metrics"],
@@ -43,23 +43,26 @@ const loadRole = async (name) => ({
 
 /** The keys of a permission. `prefix` or `key` is set unless they are another interval. */
 function keysOf(permission) {
-  const [key, end] = [fromBase64(permission.key), fromBase64(permission.range_end)];
+  const key = fromBase64(permission.key);
+  const end = fromBase64(permission.range_end);
   if (!end) return { key, label: show(key) };
   if (end === "\0" && key <= "\0") return { prefix: "", label: "all keys" };
   if (end === prefixEnd(key)) return { prefix: key, label: `${show(key)}…` };
   return { label: end === "\0" ? `from ${show(key)}` : `${show(key)} to ${show(end)}` };
 }
 
-/** The state of `page` for keys that the caller may not read. It leads to those that are allowed. */
+/** What `page` shows if the caller may not read the requested keys. It links to the keys that the caller may read. */
 export function readableKeys(view, caller, page) {
   const roles = view.poll("own roles", async () => Promise.all((await loadUser(caller.user)).roles.map(loadRole)));
-  const permissions = (roles.value ?? []).flatMap((role) => role.permissions).filter((it) => it.permType !== "WRITE");
+  const permissions = (roles.value ?? [])
+    .flatMap((role) => role.permissions)
+    .filter((permission) => permission.permType !== "WRITE");
   const link = ({ key, prefix, label }) =>
     key || prefix ? h("a.chip.key", { href: href(key ? "key" : page, { key, prefix }) }, label) : badge(label);
-  const allowed = [...new Map(permissions.map(keysOf).map((it) => [it.label, it])).values()];
+  const allowed = [...new Map(permissions.map(keysOf).map((range) => [range.label, range])).values()];
   const links = allowed.slice(0, ROWS_MAX).map(link);
   if (roles.isLoading) return loaded(roles);
-  // Whoever has asked for no particular keys means their own.
+  // If the URL names no key or prefix, the user is looking for their own keys.
   if (links.length && !/[?&](key|prefix)=/.test(location.hash)) {
     const query = [`prefix=${toUrl(allowed[0].prefix ?? "")}`, ...location.hash.split("?").slice(1)].join("&");
     if (links.length === 1 && allowed[0].prefix) location.replace(`#/${page}?${query}`);
@@ -70,10 +73,10 @@ export function readableKeys(view, caller, page) {
 }
 
 async function loadAll(caller, search, progress) {
-  const own = caller.user && (await loadUser(caller.user));
-  const isRoot = !own || own.roles.includes("root");
-  const userNames = isRoot ? ((await call("auth/user/list")).users ?? []) : [own.name];
-  const listed = isRoot ? [...((await call("auth/role/list")).roles ?? []), ...BUILT_IN.keys()] : own.roles;
+  const ownUser = caller.user && (await loadUser(caller.user));
+  const isRoot = !ownUser || ownUser.roles.includes("root");
+  const userNames = isRoot ? ((await call("auth/user/list")).users ?? []) : [ownUser.name];
+  const listed = isRoot ? [...((await call("auth/role/list")).roles ?? []), ...BUILT_IN.keys()] : ownUser.roles;
   const roleNames = [...new Set(listed)];
   const rows = (names, load) => {
     const matching = names.filter((name) => visible(name).includes(show(search))).slice(0, ROWS_MAX);
@@ -107,12 +110,16 @@ function userCard(view, { isRoot, users, userNames, roleNames }) {
       return h("span.chip", visible(role), isRoot && iconButton("close", `Revoke ${role} from ${name}`, revoke));
     };
     const choices = () => roleNames.filter((role) => !roles.includes(role)).map((role) => [role, visible(role)]);
-    const [title, form] = [`Grant a role to ${name}`, () => field("Role", select("role", choices()))];
+    const title = `Grant a role to ${name}`;
+    const form = () => field("Role", select("role", choices()));
     const grant = change(view, title, form, "user/grant", ({ role }) => ({ user: name, role }));
     return h("div.chips", roles.map(chip), isRoot ? iconButton("plus", title, grant) : !roles.length && muted("none"));
   };
   const actions = ({ name }) => {
-    const set = change(view, `Set the password of ${name}`, passwordField, "user/changepw", (it) => ({ name, ...it }));
+    const set = change(view, `Set the password of ${name}`, passwordField, "user/changepw", (fields) => ({
+      name,
+      ...fields,
+    }));
     const remove = change(view, `Delete the user ${name}?`, atOnce, "user/delete", () => ({ name }));
     return isRoot && h("div.actions", button("Password", set, "small"), button("Delete", remove, "small"));
   };
@@ -124,7 +131,7 @@ function userCard(view, { isRoot, users, userNames, roleNames }) {
     (fields) => fields,
   );
   const list = table(users, [
-    ["User", (it) => h("b", visible(it.name)), "name"],
+    ["User", (user) => h("b", visible(user.name)), "name"],
     ["Roles", roles],
     ["", actions],
   ]);
@@ -135,7 +142,7 @@ function userCard(view, { isRoot, users, userNames, roleNames }) {
 
 function grantPermission(view, name) {
   const form = () => [
-    field("Right", select("permType", Object.entries(RIGHTS))),
+    field("Right", select("permType", Object.entries(PERMISSION_LABELS))),
     field("On", select("scope", Object.entries({ prefix: "all keys with this prefix", key: "this key only" }))),
     field("Key or prefix", input("text"), "The empty prefix covers all keys."),
   ];
@@ -154,8 +161,8 @@ function roleCard(view, { isRoot, roles, roleNames }) {
       const { label } = keysOf(permission);
       const title = `Revoke ${label} from ${name}`;
       const revoke = change(view, `${title}?`, atOnce, "role/revoke", () => ({ role: name, ...permission }));
-      const right = muted(RIGHTS[permission.permType ?? "READ"]);
-      return h("span.chip", right, h("span.key", label), isRoot && iconButton("close", title, revoke));
+      const accessLabel = muted(PERMISSION_LABELS[permission.permType ?? "READ"]);
+      return h("span.chip", accessLabel, h("span.key", label), isRoot && iconButton("close", title, revoke));
     };
     return h("div.chips", permissions.map(chip), isRoot && grantPermission(view, name));
   };
@@ -165,7 +172,7 @@ function roleCard(view, { isRoot, roles, roleNames }) {
   };
   const add = change(view, "Add a role", nameField, "role/add", (fields) => fields);
   const list = table(roles, [
-    ["Role", (it) => h("b", visible(it.name)), "name"],
+    ["Role", (role) => h("b", visible(role.name)), "name"],
     ["Permissions", permissions],
     ["", actions, "number"],
   ]);

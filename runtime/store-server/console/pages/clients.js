@@ -1,4 +1,4 @@
-// `ios top` and `ios clients`.
+// The console's version of `ios top` and `ios clients`.
 
 import { call } from "../api.js";
 import { fromBase64, show } from "../bytes.js";
@@ -14,15 +14,15 @@ const bandwidth = (row, field) => `${size(perSecond(row, field))}/s`;
 const keyName = (key) => h("span.key", show(fromBase64(key)));
 
 function trafficColumns([busiest]) {
-  const errors = (it) => (perSecond(it, "errors") ? badge(rate(perSecond(it, "errors")), "bad") : muted("0"));
+  const errors = (row) => (perSecond(row, "errors") ? badge(rate(perSecond(row, "errors")), "bad") : muted("0"));
   return [
-    ["Requests/s", (it) => h("b", rate(perSecond(it, "requests"))), "number"],
-    ["", (it) => meter(perSecond(it, "requests"), perSecond(busiest, "requests")), "bar optional"],
-    ["Writes/s", (it) => rate(perSecond(it, "writes")), "number optional"],
+    ["Requests/s", (row) => h("b", rate(perSecond(row, "requests"))), "number"],
+    ["", (row) => meter(perSecond(row, "requests"), perSecond(busiest, "requests")), "bar optional"],
+    ["Writes/s", (row) => rate(perSecond(row, "writes")), "number optional"],
     ["Errors/s", errors, "number optional"],
-    ["In", (it) => bandwidth(it, "received_bytes"), "number optional"],
-    ["Out", (it) => bandwidth(it, "sent_bytes"), "number optional"],
-    ["Latency", (it) => latency(it.traffic?.mean_latency_us), "number"],
+    ["In", (row) => bandwidth(row, "received_bytes"), "number optional"],
+    ["Out", (row) => bandwidth(row, "sent_bytes"), "number optional"],
+    ["Latency", (row) => latency(row.traffic?.mean_latency_us), "number"],
   ];
 }
 
@@ -33,10 +33,10 @@ function traffic({ clients = [], prefixes = [] }) {
     const content = rows.length ? table(rows.slice(0, ROWS_MAX), [...columns, ...trafficColumns(rows)]) : quiet;
     return card(title, muted("last 10 seconds"), content);
   };
-  const request = (it) => h("span.client", keyName(it.key), " ", muted(it.operation));
+  const request = (row) => h("span.client", keyName(row.key), " ", muted(row.operation));
   return [
     list("Busiest clients", clients, ["Client", client], ["Recent request", request, "optional"]),
-    list("Busiest prefixes", prefixes, ["Prefix", (it) => link(fromBase64(it.prefix))]),
+    list("Busiest prefixes", prefixes, ["Prefix", (row) => link(fromBase64(row.prefix))]),
   ];
 }
 
@@ -45,13 +45,13 @@ const shown = (total = 0) => muted(total > ROWS_MAX ? `${ROWS_MAX} of ${count(to
 function connections({ connections = [], connection_count }) {
   const list = table(connections.slice(0, ROWS_MAX), [
     ["Client", client],
-    ["Member", (it) => it.member],
-    ["Protocol", (it) => badge(it.protocol), "optional"],
-    ["Sessions", (it) => count(it.sessions?.length), "number optional"],
-    ["Watches", (it) => count(it.watches), "number optional"],
-    ["Unsent", (it) => size(it.unsent_bytes), "number optional"],
-    ["Idle", (it) => duration(it.idle_ms), "number optional"],
-    ["Age", (it) => duration(it.age_ms), "number"],
+    ["Member", (connection) => connection.member],
+    ["Protocol", (connection) => badge(connection.protocol), "optional"],
+    ["Sessions", (connection) => count(connection.sessions?.length), "number optional"],
+    ["Watches", (connection) => count(connection.watches), "number optional"],
+    ["Unsent", (connection) => size(connection.unsent_bytes), "number optional"],
+    ["Idle", (connection) => duration(connection.idle_ms), "number optional"],
+    ["Age", (connection) => duration(connection.age_ms), "number"],
   ]);
   return card("Connections", shown(connection_count), list);
 }
@@ -59,9 +59,9 @@ function connections({ connections = [], connection_count }) {
 function watches({ watches = [], watch_count }) {
   const list = table(watches.slice(0, ROWS_MAX), [
     ["Client", client],
-    ["Keys", (it) => (it.is_hidden ? muted("hidden") : [keyName(it.key), it.is_range && muted("…")])],
-    ["Member", (it) => it.member, "optional"],
-    ["Behind", (it) => (it.behind ? badge(count(it.behind), "warn") : badge("up to date", "good")), "number"],
+    ["Keys", (watch) => (watch.is_hidden ? muted("hidden") : [keyName(watch.key), watch.is_range && muted("…")])],
+    ["Member", (watch) => watch.member, "optional"],
+    ["Behind", (watch) => (watch.behind ? badge(count(watch.behind), "warn") : badge("up to date", "good")), "number"],
   ]);
   const none = empty("clients", "No watches", "`ios watch KEY` opens one.");
   return card("Watches", shown(watch_count), watches.length ? list : none);

@@ -21,11 +21,11 @@ import {
 } from "../widgets.js";
 
 const PAGE_ROWS = 200;
-/** After this much quiet, events get a card of their own. */
+/** An event that follows a gap of this length starts a new card. */
 const QUIET_MS = 60_000;
 const TONES = { error: "bad", warning: "warn", ok: "good" };
 
-/** Splits events into bursts. Each reads from its cause to its effects, and the latest burst comes first. */
+/** Splits events into bursts. The events of a burst are in chronological order, and the latest burst comes first. */
 function bursts(events) {
   const all = [];
   for (const event of events) {
@@ -38,10 +38,10 @@ function bursts(events) {
 function burstCard(events) {
   const start = events[0].time_ms;
   const list = table(events, [
-    ["Time", (it) => h("time.muted", timeOfDay(it.time_ms)), "tight"],
-    ["At", (it) => h("b", it.member), "member"],
-    ["Kind", (it) => badge(it.kind, TONES[it.level]), "kind"],
-    ["Event", (it) => h(it.level === "error" ? "b" : "span", prose(sentence(visible(it.text))))],
+    ["Time", (event) => h("time.muted", timeOfDay(event.time_ms)), "tight"],
+    ["At", (event) => h("b", event.member), "member"],
+    ["Kind", (event) => badge(event.kind, TONES[event.level]), "kind"],
+    ["Event", (event) => h(event.level === "error" ? "b" : "span", prose(sentence(visible(event.text))))],
   ]);
   const title = new Date(Number(start)).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
   return card(title, muted(plural(events.length, "event"), " · ", ago(start)), h("div.events", list));
@@ -55,7 +55,7 @@ export function events(view, { only }) {
     view.redraw();
   };
   const draw = ({ events = [], missing = [] }) => {
-    const chosen = events.filter((it) => !only || it.level !== "info");
+    const chosen = events.filter((event) => !only || event.level !== "info");
     return [
       missing.map(({ name, reason }) => notice("warn", `The events of ${name} are missing:`, reason)),
       bursts(chosen.slice(-wanted)).map(burstCard),

@@ -30,32 +30,33 @@ import { revert, undo } from "./undo.js";
 const PAGE_OPERATIONS = 20;
 /** The rest of a larger revision is skipped, so that it does not hide older ones. */
 const REVISION_CHANGES_MAX = 50;
-/** The list counts an operation for this many requests. The dialog of its undo counts all of it. */
+/** The list reads at most this many pages to count the keys of an operation. The undo dialog counts all of them. */
 const COUNTED_PAGES_MAX = 100;
 const FOLDED_CHANGES = 3;
 const LIVE_CHANGES = 7;
 
 export const authorOf = ({ author }) => (author?.lease_expiry ? muted("the end of a lease") : client(author));
-const kindOf = (it) =>
-  it.deleted ? badge("deleted", "bad") : it.created ? badge("created", "good") : badge("changed", "info");
+const kindOf = (change) =>
+  change.deleted ? badge("deleted", "bad") : change.created ? badge("created", "good") : badge("changed", "info");
 
-/** The rule of `ios history --author`. A browser goes by the name that the list shows. */
+/** Matches an author as `ios history --author` does. A browser is matched by the name that the list shows. */
 function isNamed({ user, address, program = "", lease_expiry }, name) {
-  const words = (text) => ` ${text.replace(/[@/[\]()]/g, " ")} `;
+  const padWords = (text) => ` ${text.replace(/[@/[\]()]/g, " ")} `;
   const shown = lease_expiry ? "lease expired" : program.replace(/^Mozilla\/5.0 \(.*/, "browser");
-  return [user, address].includes(name) || (!user && words(shown).includes(words(name)));
+  return [user, address].includes(name) || (!user && padWords(shown).includes(padWords(name)));
 }
 
 /** The revision below which the list begins. */
 async function upperBound({ before, to }) {
   if (!to) return before;
-  // The list shows whole seconds, and includes that of `to`.
+  // The list shows whole seconds, so the bound includes the whole second of `to`.
   const next = BigInt((await call("ios/revision", { time_ms: Number(to) + 999 })).revision ?? 0) + 1n;
   return before && BigInt(before) < next ? before : `${next}`;
 }
 
 async function readOperations(filters, state, { signal, progress }) {
-  const [operations, author] = [new Map(), show(filters.author ?? "")];
+  const operations = new Map();
+  const author = show(filters.author ?? "");
   const selection = { ...selectionOf(filters), limit: author ? 1000 : REVISION_CHANGES_MAX + 1 };
   const isTooOld = (change) => Number(change.time_ms) < Number(filters.from);
   let position = { before_revision: await upperBound(filters) };
@@ -84,9 +85,10 @@ const needsCount = (entry) => entry.isMarked || entry.changes.length > REVISION_
 
 /** Counts the keys of the large operations, each once. The list does not wait for that. */
 async function countKeys(view, scope, entries, totals, { signal, progress }) {
-  totals.forEach((_, revision) => entries.some((it) => it.revision === revision) || totals.delete(revision));
-  for (const entry of entries.filter((it) => needsCount(it) && !totals.has(it.revision))) {
-    let [total, pageCount] = [undefined, 0];
+  totals.forEach((_, revision) => entries.some((entry) => entry.revision === revision) || totals.delete(revision));
+  for (const entry of entries.filter((candidate) => needsCount(candidate) && !totals.has(candidate.revision))) {
+    let total = undefined;
+    let pageCount = 0;
     for await (total of scan(scope, entry, `${BigInt(entry.revision) + 1n}`, signal)) {
       progress();
       if (++pageCount === COUNTED_PAGES_MAX) break;
@@ -102,7 +104,8 @@ export function revisionsOf(view, filters) {
   let entries = [];
   const counter = view.poll("totals", (run) => countKeys(view, filters, entries, state.totals, run));
   return view.poll("revisions", async (run) => {
-    const [list, isFirst] = [await readOperations(filters, state, run), !entries.length];
+    const list = await readOperations(filters, state, run);
+    const isFirst = !entries.length;
     entries = list.revisions;
     if (isFirst && !run.signal.aborted) counter.refresh();
     return list;
@@ -111,14 +114,15 @@ export function revisionsOf(view, filters) {
 
 function totalOf(total) {
   if (!total?.keys) return muted("Counting the keys…");
-  const prefix = total.stretches.map((it) => it.prefix).reduce(commonPrefix);
+  const prefix = total.stretches.map((stretch) => stretch.prefix).reduce(commonPrefix);
   if (total.more || total.isPartial) return h("b", `At least ${plural(total.keys, "key")}`);
-  const where = prefix && [" with the prefix ", h("span.key", show(prefix.slice(0, 300)))];
-  return h("div", h("b", plural(total.keys, "key")), where);
+  const prefixLabel = prefix && [" with the prefix ", h("span.key", show(prefix.slice(0, 300)))];
+  return h("div", h("b", plural(total.keys, "key")), prefixLabel);
 }
 
 function changeOf(change, hasDiff) {
-  const [before, after] = [fromBase64(change.prev_value), fromBase64(change.value)];
+  const before = fromBase64(change.prev_value);
+  const after = fromBase64(change.value);
   const isCut = change.size > after.length || change.prev_size > before.length;
   return [
     h("div.change", kindOf(change), keyLink(fromBase64(change.key))),
@@ -183,7 +187,7 @@ export function liveChanges(view, prefix) {
   return card("Live changes", h("a", { href: href("history", { prefix }) }, "History"), loaded(latest, draw));
 }
 
-/** The address has times in milliseconds, so that a link means the same in every time zone. */
+/** The URL has times in milliseconds, so that a link means the same in every time zone. */
 function filterForm(filters, scope) {
   const onsubmit = (event) => {
     event.preventDefault();
@@ -209,7 +213,8 @@ function filterForm(filters, scope) {
 }
 
 export function history(view, { key, prefix = "", before, author, from, to }, caller) {
-  const [scope, filters] = [key ? { key } : { prefix }, { author, from, to }];
+  const scope = key ? { key } : { prefix };
+  const filters = { author, from, to };
   const changes = revisionsOf(view, { ...scope, ...filters, before });
   const draw = (list) => {
     const pause = before ?? `${BigInt(list.page.revision ?? 0) + 1n}`;

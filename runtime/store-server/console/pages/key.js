@@ -1,4 +1,5 @@
-// One key: its value, its history, and the editor. Each write compares the revision that the user has seen.
+// One key: its value, its history, and the editor. Each write is a compare-and-set on the revision that the user has
+// seen.
 
 import { call } from "../api.js";
 import { fromBase64, fromHex, fromText, hexDump, parse, show, toHex, toText } from "../bytes.js";
@@ -33,13 +34,19 @@ function conflictNotice({ current, value }) {
   ];
 }
 
-/** Keeps a double click on Save from overwriting. Its id makes each new conflict ask again. */
+/**
+ * A checkbox that prevents a double click on Save from overwriting another change. Its id differs for each conflict, so
+ * that the user has to confirm each one.
+ */
 function consent({ current }) {
   const box = input("consent", { type: "checkbox", required: true, id: `consent-${current?.mod_revision ?? 0}` });
   return h("label.consent", box, "Replace their change with my value");
 }
 
-/** Why `value` is no JSON, if it replaces JSON, or begins like JSON and replaces nothing. */
+/**
+ * Returns the syntax error if `value` should be JSON but is not. It should be JSON if it replaces JSON, or if it is new
+ * and begins like JSON.
+ */
 function jsonError(old, value) {
   if (!(old ? indentJson(toText(old)) : /^\s*[{[]/.test(value))) return;
   try {
@@ -49,8 +56,8 @@ function jsonError(old, value) {
   }
 }
 
-const jsonNotice = (why) => [
-  notice("warn", "This is not valid JSON.", "Nothing was saved.", h("p", why)),
+const jsonNotice = (reason) => [
+  notice("warn", "This is not valid JSON.", "Nothing was saved.", h("p", reason)),
   h("label.consent", input("anyway", { type: "checkbox", id: "anyway" }), "Save it anyway"),
 ];
 
@@ -60,7 +67,8 @@ export function edit(view, name, pair) {
   // A text area would drop carriage returns.
   const text = original.includes("\r") ? null : toText(original);
   const encodings = Object.entries({ text: "Text in UTF-8", hex: "Bytes in hex" });
-  let conflict, syntaxError;
+  let conflict;
+  let syntaxError;
 
   const draw = () => ({
     title: pair ? "Edit the key" : "New key",
@@ -96,13 +104,13 @@ export function edit(view, name, pair) {
 }
 
 function remove(view, name, pair) {
-  const advice = () =>
+  const hint = () =>
     pair.lease
       ? notice("warn", "This key has a lease.", "If it is a lock, its holder runs on until it notices.")
       : h("p.muted", "You can undo this until the history is compacted.");
   const draw = () => ({
     title: "Delete this key?",
-    body: [h("p.key", show(name)), advice()],
+    body: [h("p.key", show(name)), hint()],
     action: "Delete key",
     tone: "danger",
   });
@@ -164,7 +172,7 @@ export function key(view, { key = "", as }, caller) {
   const changes = revisionsOf(view, { key });
   const draw = (pair) => {
     const value = fromBase64(pair?.value);
-    const last = changes.value?.revisions.find((it) => it.revision === pair?.mod_revision);
+    const last = changes.value?.revisions.find((entry) => entry.revision === pair?.mod_revision);
     return [
       pair
         ? h("div.columns", valueCard(key, value, as), details(pair, value, last))

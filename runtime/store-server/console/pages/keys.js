@@ -25,7 +25,7 @@ import { liveChanges } from "./history.js";
 import { edit } from "./key.js";
 
 const PAGE_ROWS = 100;
-/** A level is read and sorted up to this many rows, or as far as it is shown. */
+/** One level of the tree is read and sorted up to this many rows, or further if more rows are shown. */
 const SCANNED_ROWS_MIN = 999;
 const LARGEST_MAX = 5;
 
@@ -100,7 +100,8 @@ class Tree {
 
   /** The visible rows below a prefix, those of open prefixes included. */
   rows(prefix, depth = 0) {
-    const [{ value, error }, wanted] = [this.level(prefix), this.#open.get(prefix)];
+    const { value, error } = this.level(prefix);
+    const wanted = this.#open.get(prefix);
     const extra = (content) => [{ depth, label: [h("span.toggle"), content] }];
     if (!value) return extra(muted(error?.message ?? "Loading…"));
     const below = ({ key }) => (key !== prefix && this.#open.has(key) ? this.rows(key, depth + 1) : []);
@@ -114,7 +115,7 @@ class Tree {
 }
 
 function largestCard({ largest, rows, more }, prefix) {
-  const items = largest.map((it) => h("li", keyLink(it.key, prefix), muted(size(it.bytes))));
+  const items = largest.map((row) => h("li", keyLink(row.key, prefix), muted(size(row.bytes))));
   const scope = more && muted(`of the first ${count(sum(rows, "count"))}`);
   return items.length > 0 && card("Largest keys", scope, h("ul.list", items));
 }
@@ -128,10 +129,10 @@ export function keys(view, { prefix = "", search = "", order }, caller) {
   const draw = (level) => {
     const bytes = sum(level.rows, "bytes");
     const list = table(tree.rows(prefix), [
-      ["Name", (it) => h("div.node", { style: `--depth: ${it.depth}` }, it.label)],
-      [isHistory ? "Changes" : "Keys", (it) => it.isPrefix && count(it.count), "number"],
-      ["Size", (it) => "bytes" in it && size(it.bytes), "number"],
-      ["", (it) => "bytes" in it && meter(it.bytes, bytes), "bar optional"],
+      ["Name", (row) => h("div.node", { style: `--depth: ${row.depth}` }, row.label)],
+      [isHistory ? "Changes" : "Keys", (row) => row.isPrefix && count(row.count), "number"],
+      ["Size", (row) => "bytes" in row && size(row.bytes), "number"],
+      ["", (row) => "bytes" in row && meter(row.bytes, bytes), "bar optional"],
     ]);
     const none = search
       ? empty("search", "Nothing found", "No key here has that text in its name.")

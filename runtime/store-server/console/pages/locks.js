@@ -55,43 +55,43 @@ function owner({ user, host, process, program, author }) {
 
 function queue(view, { name, kind, permits, holders = [], waiters = [], holder_count = 0, waiter_count = 0 }) {
   const rows = [
-    ...holders.map((it) => ({ ...it, state: badge(kind === "election" ? "leads" : "holds", "good") })),
-    ...waiters.slice(0, WAITERS_MAX).map((it) => ({ ...it, state: badge("waits") })),
+    ...holders.map((holder) => ({ ...holder, state: badge(kind === "election" ? "leads" : "holds", "good") })),
+    ...waiters.slice(0, WAITERS_MAX).map((waiter) => ({ ...waiter, state: badge("waits") })),
   ];
-  const value = (it) => h("span.key", show(fromBase64(it.value).slice(0, 80)));
+  const value = (row) => h("span.key", show(fromBase64(row.value).slice(0, 80)));
   const list = table(rows, [
-    ["State", (it) => it.state, "tight"],
-    ["Client", (it) => client(owner(it))],
+    ["State", (row) => row.state, "tight"],
+    ["Client", (row) => client(owner(row))],
     ...(kind === "election" ? [["Value", value, "optional"]] : []),
-    ["Lease", (it) => it.lease && h("code", leaseId(it.lease)), "number optional"],
-    ["Token", (it) => it.token, "number optional"],
-    ["Since", (it) => ago(it.time_ms), "number"],
-    ["", (it) => it.lease && revokeButton(view, it.lease, owner(it)), "number"],
+    ["Lease", (row) => row.lease && h("code", leaseId(row.lease)), "number optional"],
+    ["Token", (row) => row.token, "number optional"],
+    ["Since", (row) => ago(row.time_ms), "number"],
+    ["", (row) => row.lease && revokeButton(view, row.lease, owner(row)), "number"],
   ]);
   const taken = kind === "semaphore" ? `${count(holder_count)} of ${plural(permits, "permit")} · ` : "";
   return card(show(fromBase64(name)), [muted(taken, plural(waiter_count, "waiter")), badge(kind, "info")], list);
 }
 
 function leaseTable(view, leases) {
-  const holder = (it) => ({ ...it.author, user: it.owner ?? it.author?.user });
-  const others = (it) => it.key_count > 1 && muted(` and ${count(it.key_count - 1)} more`);
+  const holder = (lease) => ({ ...lease.author, user: lease.owner ?? lease.author?.user });
+  const others = (lease) => lease.key_count > 1 && muted(` and ${count(lease.key_count - 1)} more`);
   return table(leases, [
-    ["Lease", (it) => h("span.key", leaseId(it.id)), "optional"],
-    ["Owner", (it) => client(holder(it)), "optional"],
-    ["Keys", (it) => (it.key_count ? [keyLink(fromBase64(it.first_key)), others(it)] : muted("none"))],
-    ["Time left", (it) => [duration(it.remaining_ms), muted(` of ${duration(it.ttl_ms)}`)], "number"],
-    ["", (it) => meter(it.remaining_ms ?? 0, it.ttl_ms), "bar optional"],
-    ["", (it) => revokeButton(view, it.id, holder(it)), "number"],
+    ["Lease", (lease) => h("span.key", leaseId(lease.id)), "optional"],
+    ["Owner", (lease) => client(holder(lease)), "optional"],
+    ["Keys", (lease) => (lease.key_count ? [keyLink(fromBase64(lease.first_key)), others(lease)] : muted("none"))],
+    ["Time left", (lease) => [duration(lease.remaining_ms), muted(` of ${duration(lease.ttl_ms)}`)], "number"],
+    ["", (lease) => meter(lease.remaining_ms ?? 0, lease.ttl_ms), "bar optional"],
+    ["", (lease) => revokeButton(view, lease.id, holder(lease)), "number"],
   ]);
 }
 
 export function locks(view, { tab, prefix = "" }, caller) {
-  const subject = tab === "leases" ? "leases" : "locks";
+  const listName = tab === "leases" ? "leases" : "locks";
   let wanted = PAGE_ROWS;
-  const list = view.poll(subject, async ({ signal, progress }) => {
+  const list = view.poll(listName, async ({ signal, progress }) => {
     const rows = [];
-    for await (const page of pages(`ios/${subject}`, { prefix: btoa(prefix), limit: PAGE_ROWS + 1 }, signal)) {
-      rows.push(...(page[subject] ?? []));
+    for await (const page of pages(`ios/${listName}`, { prefix: btoa(prefix), limit: PAGE_ROWS + 1 }, signal)) {
+      rows.push(...(page[listName] ?? []));
       progress(rows.length ? rows : undefined);
       if (rows.length > wanted) break;
     }
@@ -102,23 +102,23 @@ export function locks(view, { tab, prefix = "" }, caller) {
     list.refresh();
   };
   const draw = (all) => {
-    const hint = subject === "locks" ? "`ios lock NAME -- COMMAND` takes one." : "`ios lease grant 60s` makes one.";
-    if (!all.length) return empty("locks", `No ${subject}`, hint);
+    const hint = listName === "locks" ? "`ios lock NAME -- COMMAND` takes one." : "`ios lease grant 60s` makes one.";
+    if (!all.length) return empty("locks", `No ${listName}`, hint);
     const rows = all.slice(0, wanted);
     return [
-      subject === "locks" ? rows.map((it) => queue(view, it)) : card("Leases", [], leaseTable(view, rows)),
+      listName === "locks" ? rows.map((lock) => queue(view, lock)) : card("Leases", [], leaseTable(view, rows)),
       all.length > wanted && h("div.more", button("Show more", showMore)),
     ];
   };
   const denied = () =>
-    subject === "locks"
+    listName === "locks"
       ? readableKeys(view, caller, "locks")
       : forbidden("This list needs the right to read all keys.");
   return () => [
     heading(
       "Locks",
       "Who holds what, and who waits",
-      subject === "locks" && filter("Filter by prefix", prefix, (prefix) => href("locks", { prefix })),
+      listName === "locks" && filter("Filter by prefix", prefix, (prefix) => href("locks", { prefix })),
       tabs("locks", { tab }, "tab", { "": "Locks", leases: "Leases" }),
     ),
     loaded(list, draw, denied),

@@ -1,4 +1,4 @@
-// The login by password. A browser that has presented the certificate of a user never sees it.
+// The login by password. A browser that has presented the certificate of a user never sees this page.
 
 import { isLocal, logIn } from "../api.js";
 import { field, input } from "../dialog.js";
@@ -21,7 +21,8 @@ export function login(identity, redraw) {
   async function onsubmit(event) {
     event.preventDefault();
     const { user, password } = event.target.elements;
-    [isBusy, error] = [true, undefined];
+    isBusy = true;
+    error = undefined;
     redraw();
     try {
       await logIn(user.value, password.value);

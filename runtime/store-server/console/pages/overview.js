@@ -1,4 +1,4 @@
-// The members, the findings of `ios doctor`, and the load of the last minutes.
+// The members, the diagnostics of `ios doctor`, and the load of the last minutes.
 
 import { get } from "../api.js";
 import { visible } from "../bytes.js";
@@ -34,9 +34,11 @@ function picture(members) {
   const radius = Math.min(25, 150 / members.length);
   const angles = members.map((_, position) => (2 * Math.PI * position) / members.length);
   const lowest = Math.max(...angles.map((angle) => -Math.cos(angle)));
-  const [x, y] = [(at) => 88 * Math.sin(angles[at]), (at) => 72 * ((1 - lowest) / 2 - Math.cos(angles[at]))];
+  const x = (at) => 88 * Math.sin(angles[at]);
+  const y = (at) => 72 * ((1 - lowest) / 2 - Math.cos(angles[at]));
   const link = (i, j) => {
-    const [a, b] = [members[i], members[j]];
+    const a = members[i];
+    const b = members[j];
     const isUp = a.links?.includes(b.name) || b.links?.includes(a.name);
     const tone = isUp ? [a.role, b.role].includes("leader") && "info" : "bad";
     return (a.links || b.links) && h("line", { class: tone, x1: x(i), y1: y(i), x2: x(j), y2: y(j) });
@@ -64,18 +66,20 @@ function lastScrub({ scrub }) {
   return [ago(now() - scrub.age_ms), scrub.found > 0 && [" ", badge(`${count(scrub.found)} damaged`, "warn")]];
 }
 
-/** The certificates that the members use or have seen, by their ends. */
+/** The certificates that the members use or have seen, sorted by expiry. */
 function certificates(members) {
   const all = members.flatMap((member) => member.certificates ?? []);
-  const rows = [...new Map(all.map((it) => [`${it.name} ${it.end_ms}`, it])).values()];
+  const rows = [
+    ...new Map(all.map((certificate) => [`${certificate.name} ${certificate.end_ms}`, certificate])).values(),
+  ];
   rows.sort((a, b) => a.end_ms - b.end_ms);
   const left = ({ start_ms, end_ms }) => {
     const tone = end_ms - now() < Math.min(EXPIRY_WARNING_MS, (end_ms - start_ms) / 5) ? "warn" : "good";
     return end_ms < now() ? badge("expired", "bad") : badge(duration(end_ms - now()), tone);
   };
   const list = table(rows, [
-    ["Name", (it) => sentence(visible(it.name))],
-    ["Ends", (it) => dateAndTime(it.end_ms), "number optional"],
+    ["Name", (certificate) => sentence(visible(certificate.name))],
+    ["Ends", (certificate) => dateAndTime(certificate.end_ms), "number optional"],
     ["Time left", left, "number"],
   ]);
   return rows.length > 0 && card("Certificates", h("code", "ios tls list"), list);
@@ -88,27 +92,29 @@ function memberRole({ member_role }) {
 function memberTable(members) {
   const known = (draw) => (member) => (member.silence ? muted("–") : draw(member));
   return table(members, [
-    ["Member", (it) => h("span.client", h("b", it.name), " ", muted(it.address))],
-    ...(members.some((it) => it.zone) ? [["Zone", (it) => it.zone ?? muted("–")]] : []),
-    ["Role", (it) => [badge(it.role ?? it.silence, toneOf(it)), memberRole(it)]],
-    ["Lag", known((it) => count(it.lag)), "number"],
-    ["Clients", known((it) => count(it.connections)), "number optional"],
-    ["Sync p99", known((it) => latency(it.sync_p99_us)), "number optional"],
-    ["Disk free", known((it) => size(it.disk.limit - it.disk.used)), "number optional"],
+    ["Member", (member) => h("span.client", h("b", member.name), " ", muted(member.address))],
+    ...(members.some((member) => member.zone) ? [["Zone", (member) => member.zone ?? muted("–")]] : []),
+    ["Role", (member) => [badge(member.role ?? member.silence, toneOf(member)), memberRole(member)]],
+    ["Lag", known((member) => count(member.lag)), "number"],
+    ["Clients", known((member) => count(member.connections)), "number optional"],
+    ["Sync p99", known((member) => latency(member.sync_p99_us)), "number optional"],
+    ["Disk free", known((member) => size(member.disk.limit - member.disk.used)), "number optional"],
     ["Last scrub", known(lastScrub), "number optional"],
-    ["Uptime", known((it) => duration(it.uptime_ms)), "number optional"],
+    ["Uptime", known((member) => duration(member.uptime_ms)), "number optional"],
   ]);
 }
 
-const subject = (node) => (node === null ? "Cluster" : `n${node}`);
+const targetName = (node) => (node === null ? "Cluster" : `n${node}`);
 
-/** The steps that can lose data. They stay folded until the operator asks, and a recovery of the cluster is last. */
-function lastResorts(findings, fold) {
-  const ofMembers = findings.filter(({ node }) => node !== null);
-  const ofCluster = findings.filter(({ node }) => node === null);
+/**
+ * The steps that can lose data. They stay folded until the operator opens them, and a recovery of the cluster is last.
+ */
+function lastResorts(diagnostics, fold) {
+  const ofMembers = diagnostics.filter(({ node }) => node !== null);
+  const ofCluster = diagnostics.filter(({ node }) => node === null);
   const steps = [...ofMembers, ...ofCluster].flatMap(({ node, last_resorts }) =>
     last_resorts.map(({ text, commands }) =>
-      notice("warn", subject(node), h("p", prose(sentence(text))), commands.map(command)),
+      notice("warn", targetName(node), h("p", prose(sentence(text))), commands.map(command)),
     ),
   );
   if (!steps.length) return null;
@@ -116,18 +122,18 @@ function lastResorts(findings, fold) {
   return h("details.last-resorts", { open: fold.isOpen }, h("summary", { onclick: fold.toggle }, title), steps);
 }
 
-function finding({ node, now, what, next_step, commands }) {
-  const title = prose(`${subject(node)}: ${what}`);
+function diagnosticNotice({ node, now, what: description, next_step, commands }) {
+  const title = prose(`${targetName(node)}: ${description}`);
   return notice(now ? "bad" : "warn", title, h("p", prose(sentence(next_step))), commands.map(command));
 }
 
-function figures({ members, findings, timeline, keys, leases, state, history, backup_time_ms }) {
+function figures({ members, findings: diagnostics, timeline, keys, leases, state, history, backup_time_ms }) {
   const figure = (label, target, value, ...detail) =>
     h("a.card.figure", { href: target }, h("span", label), h("strong", value), h("small", detail));
   const { reads, writes } = timeline.at(-1);
-  const tone = findings.some((it) => it.now) ? "bad" : findings.length ? "warn" : "good";
-  const health = [h("i.dot", { class: tone }), findings.length ? plural(findings.length, "problem") : "Healthy"];
-  const answering = members.filter((it) => !it.silence).length;
+  const tone = diagnostics.some((diagnostic) => diagnostic.now) ? "bad" : diagnostics.length ? "warn" : "good";
+  const health = [h("i.dot", { class: tone }), diagnostics.length ? plural(diagnostics.length, "problem") : "Healthy"];
+  const answering = members.filter((member) => !member.silence).length;
   const requests = `${rate(reads.per_second + writes.per_second)}/s`;
   const quota = [meter(state.used, state.limit), `of ${size(state.limit)}`];
   return h(
@@ -172,14 +178,14 @@ export function overview(view, _, caller) {
     },
   };
   const draw = (state) => {
-    const { members, findings, revision } = state;
+    const { members, findings: diagnostics, revision } = state;
     const versions = [...new Set(members.flatMap((member) => member.version ?? []))].join(", ");
     const facts = muted(`version ${versions} · revision ${revision}`);
-    const steps = h("div.findings", findings.map(finding), lastResorts(findings, fold));
+    const steps = h("div.findings", diagnostics.map(diagnosticNotice), lastResorts(diagnostics, fold));
     return [
       figures(state),
       card("Members", facts, h("div.members", picture(members), memberTable(members))),
-      findings.length > 0 && card("Findings", h("code", "ios doctor"), steps),
+      diagnostics.length > 0 && card("Findings", h("code", "ios doctor"), steps),
       charts(state, cursor),
       certificates(members),
     ];

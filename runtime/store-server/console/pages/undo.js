@@ -1,4 +1,4 @@
-// The dialog of `ios undo` and `ios revert`. It shows a dry run, asks, and then shows what was done.
+// The dialog of `ios undo` and `ios revert`. It shows a dry run, asks for confirmation, and then shows what was done.
 
 import { call } from "../api.js";
 import { fromBase64, show } from "../bytes.js";
@@ -23,7 +23,7 @@ async function run(method, messages, { signal, headers }, report) {
     total.restored += Number(page.restored ?? 0);
     total.deleted += Number(page.deleted ?? 0);
     total.skipped += Number(page.conflicts ?? 0) + Number(page.leased ?? 0) + Number(page.too_large ?? 0);
-    // The keys that are left alone come first, because they need attention.
+    // The skipped keys come first, because they need attention.
     total.steps = [...total.steps, ...(page.steps ?? [])].sort((a, b) => isWrite(a) - isWrite(b)).slice(0, STEPS_MAX);
     report(Object.assign(total, { more: rest.length > 0, last_revision: page.last_revision }));
   }
@@ -37,9 +37,9 @@ function summary({ restored, deleted, skipped, steps, more }, isDryRun, isPartia
   ];
   const title = `${more ? "So far: " : ""}${parts.filter(Boolean).join(", ") || "Nothing to change"}.`;
   const list = table(steps, [
-    ["Action", (it) => badge(it.action, { restore: "good", delete: "bad" }[it.action] ?? "warn"), "tight"],
-    ["Key", (it) => h("span.client", h("span.key", show(fromBase64(it.key).slice(0, 300))), " ", muted(it.why))],
-    ["Earlier value", (it) => h("span.key.muted", show(fromBase64(it.value).slice(0, 60))), "optional"],
+    ["Action", (step) => badge(step.action, { restore: "good", delete: "bad" }[step.action] ?? "warn"), "tight"],
+    ["Key", (step) => h("span.client", h("span.key", show(fromBase64(step.key).slice(0, 300))), " ", muted(step.why))],
+    ["Earlier value", (step) => h("span.key.muted", show(fromBase64(step.value).slice(0, 60))), "optional"],
   ]);
   const rest = restored + deleted + skipped - steps.length;
   const tone = isDryRun || more ? "info" : skipped > 0 || isPartial ? "warn" : "good";
@@ -52,7 +52,12 @@ function summary({ restored, deleted, skipped, steps, more }, isDryRun, isPartia
 
 /** `prepare` finds the `messages` for `method`, and whether the undo `isPartial`. */
 function takeBack(view, scope, title, method, prepare) {
-  let messages, isPartial, headers, plan, done, error;
+  let messages;
+  let isPartial;
+  let headers;
+  let plan;
+  let done;
+  let error;
   const body = () => {
     if (error) return notice("bad", "This cannot be taken back.", prose(sentence(error.message)));
     return plan ? summary(done ?? plan, !done, isPartial) : loaded({});
@@ -63,7 +68,7 @@ function takeBack(view, scope, title, method, prepare) {
   };
   const submit = async () => {
     if (plan.restored + plan.deleted > 1) headers ??= await newOperation(scope);
-    // With the last revision of the dry run, nothing is overwritten that it has not seen.
+    // Passes the last revision of the dry run, so that no change is overwritten which the dry run has not seen.
     const writes = messages.map((message) => ({ last_revision: plan.last_revision, ...message }));
     await run(method, writes, { headers }, (total) => {
       done = total;
@@ -85,7 +90,7 @@ function takeBack(view, scope, title, method, prepare) {
   });
 }
 
-/** Takes back what an operation did to one key, or to the keys of a prefix. */
+/** Undoes what an operation did to one key, or to the keys of a prefix. */
 export function undo(view, scope, operation) {
   const name = scope.key ?? scope.prefix;
   // A plan visits all keys in its range, so each stretch gets a narrow one.
@@ -96,7 +101,7 @@ export function undo(view, scope, operation) {
     last_revision: last,
   });
   takeBack(view, scope, `Undo this operation${name && ` for ${show(name)}`}`, "ios/undo", async (signal) => {
-    // The list may show only the beginning of the operation, so the scan starts at the present.
+    // The list may show only the beginning of the operation, so the scan starts at the current revision.
     let whole;
     for await (const found of scan(scope, operation, undefined, signal)) whole = found;
     if (!whole.keys) throw new Error("its changes are compacted");
@@ -106,7 +111,7 @@ export function undo(view, scope, operation) {
   });
 }
 
-/** Takes back an operation and all later ones. */
+/** Undoes an operation and all later ones. */
 export function revert(view, { prefix }, { start }) {
   const messages = [{ prefix: btoa(prefix), to_revision: `${start - 1n}` }];
   takeBack(view, { prefix }, `Revert ${show(prefix)} to before revision ${start}`, "ios/revert", () => ({ messages }));

@@ -1,15 +1,22 @@
-
-// ---- The chosen moment: the slider, the members at that moment, and the story and scenario beside the diagram.
-const SLIDER_STEPS = 10000, COLUMNS_MAX = 40, PLAYED_HEIGHT_PER_SECOND = 70;
+// ---- The selected point in time: the slider, the state of the members at that time, and the timeline and scenario
+// beside the diagram.
+const SLIDER_STEPS = 10000;
+const COLUMNS_MAX = 40;
+const PLAYED_HEIGHT_PER_SECOND = 70;
 const DOWN = ["not started", "no power", "crashed", "stopped"];
 const editor = byId("scenario");
-let memberRows = [], storyRows = [], firstCommits = new Map(), loss = null, shownChanges = -1, playing = 0;
+let memberRows = [];
+let storyRows = [];
+let firstCommits = new Map();
+let loss = null;
+let shownChanges = -1;
+let playing = 0;
 
 const memberNames = () => data.lanes.filter((lane) => !lane.client).map((lane) => lane.name);
 const listOf = (members) => new Intl.ListFormat("en-GB").format([...new Set(members)].sort().map(laneName));
 const requestsOf = (batch) => data.timeline.batches[batch] || ["(never written)"];
 const isRequest = (text) => !text.startsWith("(");
-/// Stories and scenarios count in microseconds, so a moment includes all of its microsecond.
+/// Timelines and scenarios count in microseconds, so a point in time includes the rest of its microsecond.
 const endOfMicrosecond = (time) => Math.floor(time / 1000) * 1000 + 999;
 
 function batchLabel(batch) {
@@ -30,8 +37,10 @@ function membersAt(time) {
   return members;
 }
 
-const entryChanges = () => data.timeline.changes.filter((change) => change.entry)
-  .map(({ at, member, entry: [index, entry] }) => ({ at, member, index, ...entry }));
+const entryChanges = () =>
+  data.timeline.changes
+    .filter((change) => change.entry)
+    .map(({ at, member, entry: [index, entry] }) => ({ at, member, index, ...entry }));
 
 /// The members that have a batch in their log at a time.
 function holders({ index, batch }, time, wanted = () => true) {
@@ -47,7 +56,8 @@ function findCommits() {
   firstCommits = new Map();
   const copies = new Map();
   for (const change of entryChanges()) {
-    const { index, batch, member } = change, key = index + batch;
+    const { index, batch, member } = change;
+    const key = index + batch;
     if (!copies.has(key)) copies.set(key, new Set());
     copies.get(key)[change.lost ? "delete" : "add"](member);
     if (change.committed && !firstCommits.has(index)) firstCommits.set(index, { ...change, losses: [] });
@@ -61,7 +71,9 @@ function findCommits() {
   const elections = data.marks.filter((mark) => mark.what === "leads" && !data.verdict.ok);
   for (const first of firstCommits.values()) {
     const view = data.views.indexOf(first.view);
-    first.election = elections.find((it) => it.at > first.at && view >= 0 && it.view > view && it.index < first.index);
+    first.election = elections.find(
+      (election) => election.at > first.at && view >= 0 && election.view > view && election.index < first.index,
+    );
     if (first.election) first.lostAt = Math.min(first.lostAt ?? Infinity, first.election.at);
   }
   const lost = [...firstCommits.values()].filter((first) => first.lostAt !== undefined);
@@ -71,32 +83,67 @@ function findCommits() {
 /// The steps by which a committed batch was lost, as pairs of time and sentence.
 function stepsOfLoss() {
   const { at, member, index, batch, losses, rival, election } = loss;
-  const had = holders(loss, at), durable = holders(loss, at, (entry) => entry.durable);
-  const steps = [[at, `${laneName(member)} commits it at index ${indexName(index)}. ` +
-    `It is in the log of ${listOf(had)}` + (had.length < memberNames().length ? " only" : "") +
-    (durable.length === had.length ? "." : durable.length ? `, and synced by ${listOf(durable)}.`
-      : ", but no disk has synced it.")]];
-  const told = data.operations.find((it) => it.how === "done" && it.from <= at && at <= it.to &&
-    requestsOf(batch).includes(it.asked));
-  if (told) steps.push([told.to, `${laneName(told.lane)} is told: ${told.answer}.`]);
+  const holdersAtCommit = holders(loss, at);
+  const durable = holders(loss, at, (entry) => entry.durable);
+  const steps = [
+    [
+      at,
+      `${laneName(member)} commits it at index ${indexName(index)}. ` +
+        `It is in the log of ${listOf(holdersAtCommit)}` +
+        (holdersAtCommit.length < memberNames().length ? " only" : "") +
+        (durable.length === holdersAtCommit.length
+          ? "."
+          : durable.length
+            ? `, and synced by ${listOf(durable)}.`
+            : ", but no disk has synced it."),
+    ],
+  ];
+  const acknowledged = data.operations.find(
+    (operation) =>
+      operation.how === "done" &&
+      operation.from <= at &&
+      at <= operation.to &&
+      requestsOf(batch).includes(operation.asked),
+  );
+  if (acknowledged) steps.push([acknowledged.to, `${laneName(acknowledged.lane)} is told: ${acknowledged.answer}.`]);
   for (const time of new Set(losses.map((change) => change.at))) {
-    const losers = losses.filter((change) => change.at === time), who = listOf(losers.map((it) => it.member));
-    const left = holders(loss, time), isOff = membersAt(time)[losers[0].member].role[0] === "no power";
-    steps.push([time, (isOff && !losers[0].durable ? `The power fails at ${who}, and what is not synced is gone. `
-      : `It is gone from the disk of ${who}. `) + (left.length ? `It remains at ${listOf(left)}.` : "No copy is left.")]);
+    const losers = losses.filter((change) => change.at === time);
+    const loserNames = listOf(losers.map((change) => change.member));
+    const left = holders(loss, time);
+    const isOff = membersAt(time)[losers[0].member].role[0] === "no power";
+    steps.push([
+      time,
+      (isOff && !losers[0].durable
+        ? `The power fails at ${loserNames}, and what is not synced is gone. `
+        : `It is gone from the disk of ${loserNames}. `) +
+        (left.length ? `It remains at ${listOf(left)}.` : "No copy is left."),
+    ]);
   }
   if (election) {
-    const voters = data.messages.filter((it) => data.kinds[it.kind].name === "Promise" && it.view === election.view &&
-      it.ends.some((end) => end.how === "taken" && end.at <= election.at)).map((it) => it.from).concat(election.lane);
-    steps.push([election.at, `${laneName(election.lane)} is elected by ${listOf(voters)}, and leads without it.` +
-      (voters.some((it) => had.includes(it)) ? "" : " The two quorums have no member in common.")]);
+    const voters = data.messages
+      .filter(
+        (message) =>
+          data.kinds[message.kind].name === "Promise" &&
+          message.view === election.view &&
+          message.ends.some((end) => end.how === "taken" && end.at <= election.at),
+      )
+      .map((message) => message.from)
+      .concat(election.lane);
+    steps.push([
+      election.at,
+      `${laneName(election.lane)} is elected by ${listOf(voters)}, and leads without it.` +
+        (voters.some((voter) => holdersAtCommit.includes(voter)) ? "" : " The two quorums have no member in common."),
+    ]);
   }
   if (rival) steps.push([rival.at, `${laneName(rival.member)} commits “${batchLabel(rival.batch)}” in its place.`]);
   return steps.sort((a, b) => a[0] - b[0]);
 }
 
 function sentence(parent, time, text, type = "") {
-  const row = button("", parent, "moment", () => { pause(); showArrows(endOfMicrosecond(time)); });
+  const row = button("", parent, "moment", () => {
+    pause();
+    showArrows(endOfMicrosecond(time));
+  });
   row.className = "sentence " + type;
   element("time", type === "summary" ? "" : clock(time), row);
   element("span", text, row);
@@ -104,17 +151,19 @@ function sentence(parent, time, text, type = "") {
 }
 
 function setUpStory() {
-  const { ok, time, text, oracle } = data.verdict, why = byId("why"), story = byId("story");
-  why.replaceChildren();
-  why.hidden = ok;
+  const { ok, time, text, oracle } = data.verdict;
+  const explanation = byId("why");
+  const story = byId("story");
+  explanation.replaceChildren();
+  explanation.hidden = ok;
   if (!ok) {
-    element("h2", loss ? `How “${batchLabel(loss.batch)}” was lost` : "What went wrong", why);
-    for (const step of loss ? stepsOfLoss() : []) sentence(why, ...step);
-    sentence(why, time, text, "violated");
+    element("h2", loss ? `How “${batchLabel(loss.batch)}” was lost` : "What went wrong", explanation);
+    for (const step of loss ? stepsOfLoss() : []) sentence(explanation, ...step);
+    sentence(explanation, time, text, "violated");
   }
   story.replaceChildren();
   const last = { at: data.ended, text: ok ? "The run ends. Every property holds." : `Violated: ${oracle}.` };
-  storyRows = [...data.story, ...END === data.ended ? [last] : []].flatMap(({ at, text, is_summary }) => {
+  storyRows = [...data.story, ...(END === data.ended ? [last] : [])].flatMap(({ at, text, is_summary }) => {
     const type = is_summary ? "summary" : { "> ": "written", "+ ": "added" }[text.slice(0, 2)];
     const row = sentence(story, at, text.replace(/^[>+] /, ""), type);
     if (type === "added") row.title = "The simulator adds this to the scenario";
@@ -130,24 +179,31 @@ function showLines(problems = [], type = "") {
   byId("problems").replaceChildren();
   for (const [number, text] of problems) {
     lines.children[number - 1]?.classList.add(type);
-    button(`Line ${number}${text}`, byId("problems"), "line", () => reveal(lines.children[number - 1])).className = type;
+    button(`Line ${number}${text}`, byId("problems"), "line", () => reveal(lines.children[number - 1])).className =
+      type;
   }
 }
 
-/// Scrolls the box around an element, but not the page, until the element is in sight.
+/// Scrolls the box around an element, but not the page, until the element is visible.
 function reveal(row) {
   if (!row) return;
-  const box = row.closest(".scrolls"), outer = box.getBoundingClientRect(), inner = row.getBoundingClientRect();
+  const box = row.closest(".scrolls");
+  const outer = box.getBoundingClientRect();
+  const inner = row.getBoundingClientRect();
   if (inner.top < outer.top || inner.bottom > outer.bottom) box.scrollTop += inner.top - outer.top - outer.height / 2;
 }
 
 function setUpMoment() {
   findCommits();
   setUpStory();
-  // The lines after a violation are not at fault.
-  const idle = data.lines.filter((line) => line.no_effect && !data.is_generated &&
-    (data.verdict.ok || line.at !== null));
-  showLines(idle.map((line) => [line.number, ` has no effect: ${line.no_effect}.`]), "warning");
+  // After a violation the run stops, so the later lines are not reported as having no effect.
+  const idle = data.lines.filter(
+    (line) => line.no_effect && !data.is_generated && (data.verdict.ok || line.at !== null),
+  );
+  showLines(
+    idle.map((line) => [line.number, ` has no effect: ${line.no_effect}.`]),
+    "warning",
+  );
   byId("cluster").hidden = data.timeline.changes.length === 0;
   for (const id of ["members", "stores"]) byId(id).replaceChildren();
   element("div", "log index", byId("members"), "heading");
@@ -158,16 +214,20 @@ function setUpMoment() {
     const row = element("div", "", byId("members"));
     row.id = name;
     element("b", name, row);
-    return { row, role: element("span", "", row), view: element("span", "", row, "view"),
-      keys: element("div", "", byId("stores")) };
+    return {
+      row,
+      role: element("span", "", row),
+      view: element("span", "", row, "view"),
+      keys: element("div", "", byId("stores")),
+    };
   });
   shownChanges = -1;
 }
 
 function batchCell(parent, index, entry, type) {
   const cell = button(batchLabel(entry.batch), parent, "select", () => {
-    const it = { index, batch: entry.batch, accepted: entry.view, state: type.replace("first", "committed") };
-    select({ sort: "batch", it, lanes: [] });
+    const record = { index, batch: entry.batch, accepted: entry.view, state: type.replace("first", "committed") };
+    select({ sort: "batch", record, lanes: [] });
   });
   cell.className = "entry " + type;
   cell.title = `${batchLabel(entry.batch)}: ${type}`;
@@ -176,22 +236,32 @@ function batchCell(parent, index, entry, type) {
 }
 
 function drawLogs(members) {
-  const logs = byId("logs"), isLost = (first) => first?.lostAt <= state.moment;
+  const logs = byId("logs");
+  const isLost = (first) => first?.lostAt <= state.moment;
   const all = [...new Set(members.flatMap(({ log }) => [...log.keys()]))].sort((a, b) => a - b);
   const indexes = all.filter((index, n) => n >= all.length - COLUMNS_MAX || index === loss?.index);
   logs.replaceChildren();
   logs.classList.toggle("long", indexes.length > 5);
   if (!indexes.length) element("p", "The logs are empty.", logs, "quiet");
   for (const index of indexes) {
-    const column = element("div", "", logs, "rows"), first = firstCommits.get(index);
+    const column = element("div", "", logs, "rows");
+    const first = firstCommits.get(index);
     element("div", indexName(index), column, "heading");
     const top = element("div", "", column);
     if (first?.at <= state.moment) batchCell(top, index, first, isLost(first) ? "lost" : "first");
     for (const { log, snapshot } of members) {
-      const entry = log.get(index), cell = element("div", "", column);
+      const entry = log.get(index);
+      const cell = element("div", "", column);
       if (index <= snapshot) element("span", "snapshot", cell, "entry covered");
-      else if (entry) batchCell(cell, index, entry, entry.lost ? "lost"
-        : (entry.committed ? "committed " : "accepted ") + (entry.durable ? "durable" : "unsynced"));
+      else if (entry)
+        batchCell(
+          cell,
+          index,
+          entry,
+          entry.lost
+            ? "lost"
+            : (entry.committed ? "committed " : "accepted ") + (entry.durable ? "durable" : "unsynced"),
+        );
     }
   }
   const focus = logs.children[isLost(loss) ? indexes.indexOf(loss.index) : indexes.length - 1];
@@ -209,10 +279,16 @@ function drawMembers() {
     shown.row.style.setProperty("--view", viewColour(Math.max(data.views.indexOf(view), 0)));
     Object.assign(shown.role, { textContent: role, className: "role" });
     shown.view.textContent = view && "view " + view;
-    const pairs = [...keys].filter(([, value]) => value !== null).map((pair) => pair.join(" = ")).sort();
+    const pairs = [...keys]
+      .filter(([, value]) => value !== null)
+      .map((pair) => pair.join(" = "))
+      .sort();
     shown.keys.replaceChildren();
     if (!pairs.length) element("span", DOWN.includes(role) ? "" : "none", shown.keys, "quiet");
-    else button(pairs.join(", "), shown.keys, "select", () => select({ sort: "keys", it: { number, pairs }, lanes: [] }));
+    else
+      button(pairs.join(", "), shown.keys, "select", () =>
+        select({ sort: "keys", record: { number, pairs }, lanes: [] }),
+      );
   });
   drawLogs(members);
 }
@@ -231,7 +307,7 @@ function drawMoment() {
   pen.fillRect(0, y + 8, width, height - y);
   pen.globalAlpha = 1;
   pen.fillStyle = colour.focus;
-  // The line goes behind what is drawn, so that it strikes out no label.
+  // The line is drawn behind everything else, so that it does not cross out a label.
   pen.globalCompositeOperation = "destination-over";
   pen.fillRect(0, y - 0.75, width, 1.5);
   pen.globalCompositeOperation = "source-over";
@@ -241,11 +317,11 @@ function drawMoment() {
   pen.font = BOLD;
   pen.fillStyle = colour.panel;
   pen.fillText(clock(state.moment, 4), 8, y + 4, 62);
-  byId("slider").value = toY(state.moment) / knots.whole * SLIDER_STEPS;
+  byId("slider").value = (toY(state.moment) / knots.whole) * SLIDER_STEPS;
   byId("now").textContent = byId("slider").ariaValueText = clock(state.moment);
   drawMembers();
   const latest = (rows) => {
-    const time = rows.reduce((time, [at]) => at <= state.moment ? Math.max(time, at) : time, -1);
+    const time = rows.reduce((time, [at]) => (at <= state.moment ? Math.max(time, at) : time), -1);
     return rows.filter(([at]) => at === time).map(([, row]) => row);
   };
   highlight(byId("story"), latest(storyRows));
@@ -265,16 +341,19 @@ function pause() {
   byId("playback").textContent = "Play";
 }
 
-/// Playback moves down the diagram at an even pace, so it is slow where much happens.
+/// Playback moves down the diagram at an even pace, so simulated time passes slowly where there are many events.
 function togglePlayback() {
   if (playing) return pause();
-  let y = toY(state.moment) < knots.whole ? toY(state.moment) : 0, before;
-  const advance = (now) => act("moment", () => {
-    y += Math.min(now - (before ?? now), 100) / 1000 * PLAYED_HEIGHT_PER_SECOND;
-    before = now;
-    goTo(y < knots.whole ? toTime(y) : END);
-    if (y < knots.whole) playing = requestAnimationFrame(advance); else pause();
-  });
+  let y = toY(state.moment) < knots.whole ? toY(state.moment) : 0;
+  let before;
+  const advance = (now) =>
+    act("moment", () => {
+      y += (Math.min(now - (before ?? now), 100) / 1000) * PLAYED_HEIGHT_PER_SECOND;
+      before = now;
+      goTo(y < knots.whole ? toTime(y) : END);
+      if (y < knots.whole) playing = requestAnimationFrame(advance);
+      else pause();
+    });
   playing = requestAnimationFrame(advance);
   byId("playback").textContent = "Pause";
 }
@@ -283,13 +362,19 @@ function listenToMoment() {
   byId("playback").addEventListener("click", () => act("moment", togglePlayback));
   byId("back").addEventListener("click", () => act("step", () => step(false)));
   byId("forward").addEventListener("click", () => act("step", () => step(true)));
-  byId("slider").addEventListener("input", ({ target }) => act("moment", () => {
-    pause();
-    goTo(target.value < SLIDER_STEPS ? toTime(target.value / SLIDER_STEPS * knots.whole) : END);
-  }));
+  byId("slider").addEventListener("input", ({ target }) =>
+    act("moment", () => {
+      pause();
+      goTo(target.value < SLIDER_STEPS ? toTime((target.value / SLIDER_STEPS) * knots.whole) : END);
+    }),
+  );
   editor.addEventListener("click", () => {
     const number = editor.value.slice(0, editor.selectionStart).split("\n").length;
     const line = data.lines.find((line) => line.number === number && line.at !== null);
-    if (line && editor.value === data.scenario) act("moment", () => { pause(); goTo(line.at); });
+    if (line && editor.value === data.scenario)
+      act("moment", () => {
+        pause();
+        goTo(line.at);
+      });
   });
 }

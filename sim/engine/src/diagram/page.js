@@ -1,26 +1,60 @@
 // The diagram. With moment.js, overview.js and play.js, this file is one script.
 // The data is described in model.rs. Text in it is only ever set as text, never as markup.
-const given = JSON.parse(document.getElementById("data").textContent), isLive = !given.verdict;
+const given = JSON.parse(document.getElementById("data").textContent);
+const isLive = !given.verdict;
 const byId = (id) => document.getElementById(id);
-const canvas = byId("canvas"), pen = canvas.getContext("2d");
-const minimap = byId("minimap"), tip = byId("tip"), details = byId("details");
-let data, BEGIN, END, messages, marks, writes, operations, spans, cuts, events;
-const TOP = 34, GUTTER = 96, LANE_MIN = 92, MARGIN = 60;
+const canvas = byId("canvas");
+const pen = canvas.getContext("2d");
+const minimap = byId("minimap");
+const tip = byId("tip");
+const details = byId("details");
+let data;
+let BEGIN;
+let END;
+let messages;
+let marks;
+let writes;
+let operations;
+let spans;
+let cuts;
+let events;
+const TOP = 34;
+const GUTTER = 96;
+const LANE_MIN = 92;
+const MARGIN = 60;
 const FAMILIES = ["election", "replication", "commit", "read", "snapshot", "client", "link", "heartbeat"];
-const NAMED_MAX = 700, SLOTS = 6, RESTORE_GAP = 2 ** 32;
-const FONT = "11px system-ui, sans-serif", BOLD = "600 11.5px system-ui, sans-serif";
+const NAMED_MAX = 700;
+const SLOTS = 6;
+const RESTORE_GAP = 2 ** 32;
+const FONT = "11px system-ui, sans-serif";
+const BOLD = "600 11.5px system-ui, sans-serif";
 
 const state = {
-  zoom: 1.3, scroll: 0, shift: 0, even: true,
+  zoom: 1.3,
+  scroll: 0,
+  shift: 0,
+  even: true,
   families: Object.fromEntries(FAMILIES.map((family) => [family, family !== "heartbeat" && family !== "link"])),
-  lanes: [], moment: undefined,
+  lanes: [],
+  moment: undefined,
   layers: { moments: true, disk: true, detail: false },
-  search: "", past: null, selected: null, over: null,
+  search: "",
+  past: null,
+  selected: null,
+  over: null,
 };
-let width = 0, height = 0, colour = {}, knots = null, rows = [], visible = [], matching = 0, drawn = {};
-let columns = [], glance = null;
+let width = 0;
+let height = 0;
+let colour = {};
+let knots = null;
+let rows = [];
+let visible = [];
+let matching = 0;
+let drawn = {};
+let columns = [];
+let glance = null;
 
-// ---- Durations of event handlers. The page promises to stay responsive, and its self-test reads these figures.
+// ---- Durations of event handlers. The self-test reads them to check that the page stays responsive.
 const timings = {};
 // For tests, which click on what is drawn.
 window.iosDiagram = { visible: () => visible };
@@ -37,7 +71,8 @@ function act(name, change) {
 function flush() {
   frame = 0;
   const began = performance.now();
-  if (isOverview()) drawOverview(); else draw();
+  if (isOverview()) drawOverview();
+  else draw();
   const drawing = performance.now() - began;
   for (const [name, spent] of pending) timings[name] = spent + drawing;
   pending.clear();
@@ -45,53 +80,83 @@ function flush() {
 
 // ---- All events with a time in one list, so that searching, stepping and hit testing work for every kind.
 function collectEvents() {
-  messages = data.messages.map((it) => ({
-    sort: "message", it, at: it.sent, until: Math.max(it.sent, ...it.ends.map((end) => end.at)),
-    lanes: [it.from, it.to], family: familyOf(it),
-    dimmed: familyOf(it) + "~", y: 0, ys: it.ends.map(() => 0), hs: it.ends.map(() => 0),
-    label: nameOf(it) + subject(it, familyOf(it) === "election"),
+  messages = data.messages.map((message) => ({
+    sort: "message",
+    record: message,
+    at: message.sent,
+    until: Math.max(message.sent, ...message.ends.map((end) => end.at)),
+    lanes: [message.from, message.to],
+    family: familyOf(message),
+    dimmed: familyOf(message) + "~",
+    y: 0,
+    ys: message.ends.map(() => 0),
+    hs: message.ends.map(() => 0),
+    label: nameOf(message) + labelSuffix(message, familyOf(message) === "election"),
   }));
-  marks = data.marks.map((it) => ({
-    sort: "mark", it, at: it.at, until: it.at, lanes: it.lane === undefined ? [] : [it.lane], y: 0,
-    label: it.what + (it.index !== undefined || it.view !== undefined ? subject(it, it.what === "leads") : ""),
+  marks = data.marks.map((mark) => ({
+    sort: "mark",
+    record: mark,
+    at: mark.at,
+    until: mark.at,
+    lanes: mark.lane === undefined ? [] : [mark.lane],
+    y: 0,
+    label:
+      mark.what + (mark.index !== undefined || mark.view !== undefined ? labelSuffix(mark, mark.what === "leads") : ""),
   }));
-  const cached = new Set(data.writes.filter((it) => it.how === "cached").map((it) => it.lane + " " + it.to));
+  const cached = new Set(
+    data.writes
+      .filter((diskWrite) => diskWrite.how === "cached")
+      .map((diskWrite) => diskWrite.lane + " " + diskWrite.to),
+  );
   for (const item of marks) {
-    if (item.it.what === "accepts" && cached.has(item.it.lane + " " + item.at)) item.label += ", no sync";
+    if (item.record.what === "accepts" && cached.has(item.record.lane + " " + item.at)) item.label += ", no sync";
   }
-  const period = (sort, it) => ({ sort, it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0 });
-  writes = data.writes.map((it) => ({ ...period("write", it), label: it.text }));
-  operations = data.operations.map((it) => ({ ...period("operation", it), slot: 0, label: it.asked }));
-  const overlaps = (it) => it.to >= BEGIN && it.from <= END;
-  spans = data.spans.filter(overlaps).map((it) => period("span", it));
-  cuts = data.cuts.filter(overlaps).map((it) => ({ ...period("cut", it), lanes: [], groups: sides(it.links) }));
+  const period = (sort, record) => ({
+    sort,
+    record,
+    at: record.from,
+    until: record.to,
+    lanes: [record.lane],
+    y: 0,
+    y2: 0,
+  });
+  writes = data.writes.map((diskWrite) => ({ ...period("write", diskWrite), label: diskWrite.text }));
+  operations = data.operations.map((operation) => ({
+    ...period("operation", operation),
+    slot: 0,
+    label: operation.asked,
+  }));
+  const overlaps = (record) => record.to >= BEGIN && record.from <= END;
+  spans = data.spans.filter(overlaps).map((record) => period("span", record));
+  cuts = data.cuts.filter(overlaps).map((cut) => ({ ...period("cut", cut), lanes: [], groups: sides(cut.links) }));
   events = [...messages, ...marks, ...writes, ...operations].sort((a, b) => a.at - b.at);
-  for (const item of events) item.text = (item.label + " " + (item.it.text || item.it.answer || "")).toLowerCase();
+  for (const item of events)
+    item.text = (item.label + " " + (item.record.text || item.record.answer || "")).toLowerCase();
   slots();
 }
 
 /// What a client exchanges only to find a member and to keep its session belongs to the family of links.
 const CONNECTING = /^(Hello|Welcome|Members|KeepAlive|Close|Done|HungUp|Status|Membership)/;
-function familyOf(it) {
-  const { family } = data.kinds[it.kind];
-  return family === "client" && CONNECTING.test(it.text) ? "link" : family;
+function familyOf(message) {
+  const { family } = data.kinds[message.kind];
+  return family === "client" && CONNECTING.test(message.text) ? "link" : family;
 }
 /// Requests and responses have many kinds; the first word of a message's text names its kind.
-function nameOf(it) {
-  const { name, family } = data.kinds[it.kind];
-  return family === "client" ? it.text.split(/[ {]/, 1)[0] : name;
+function nameOf(message) {
+  const { name, family } = data.kinds[message.kind];
+  return family === "client" ? message.text.split(/[ {]/, 1)[0] : name;
 }
 /// An election message is labelled with its view. Any other message is labelled with its index, if it has one.
-function subject(it, election) {
-  if (it.index !== undefined && !(election && it.view !== undefined)) return " " + indexName(it.index);
-  return it.view !== undefined ? " " + data.views[it.view] : "";
+function labelSuffix(record, election) {
+  if (record.index !== undefined && !(election && record.view !== undefined)) return " " + indexName(record.index);
+  return record.view !== undefined ? " " + data.views[record.view] : "";
 }
 
 /// Places overlapping operations of a client next to each other.
 function slots() {
   const free = data.lanes.map(() => []);
   for (const item of operations) {
-    const ends = free[item.it.lane];
+    const ends = free[item.record.lane];
     let slot = ends.findIndex((end) => end <= item.at);
     if (slot < 0) slot = ends.length;
     ends[slot] = item.until;
@@ -106,7 +171,8 @@ function sides(links) {
   const groups = [];
   for (const lane of [...new Set(links.flat())].sort((a, b) => a - b)) {
     const home = groups.find((group) => !group.some((other) => apart(lane, other)));
-    if (home) home.push(lane); else groups.push([lane]);
+    if (home) home.push(lane);
+    else groups.push([lane]);
   }
   return groups;
 }
@@ -114,13 +180,16 @@ function sides(links) {
 // ---- Mapping of time to height. If idle time is shortened, the visible events determine the scale.
 function isShown(item) {
   if (item.sort === "message") {
-    return state.families[item.family] && state.lanes[item.it.from] && state.lanes[item.it.to];
+    return state.families[item.family] && state.lanes[item.record.from] && state.lanes[item.record.to];
   }
   if (item.sort === "mark") {
-    return state.layers.moments && (item.it.rank < 3 || state.layers.detail) &&
-      (item.it.lane === undefined || state.lanes[item.it.lane]);
+    return (
+      state.layers.moments &&
+      (item.record.rank < 3 || state.layers.detail) &&
+      (item.record.lane === undefined || state.lanes[item.record.lane])
+    );
   }
-  if (item.sort === "write") return state.layers.disk && state.lanes[item.it.lane];
+  if (item.sort === "write") return state.layers.disk && state.lanes[item.record.lane];
   return item.lanes.every((lane) => state.lanes[lane]);
 }
 
@@ -131,16 +200,18 @@ function rebuild() {
   const times = [BEGIN, END];
   if (state.even) {
     for (const item of events) {
-      if (!item.shown || item.it.rank === 3) continue;
+      if (!item.shown || item.record.rank === 3) continue;
       times.push(item.at);
       if (item.until !== item.at) times.push(item.until);
     }
-    for (const item of spans) if (item.it.what === "down" || item.it.what === "paused") times.push(item.at, item.until);
+    for (const item of spans)
+      if (item.record.what === "down" || item.record.what === "paused") times.push(item.at, item.until);
     for (const item of cuts) times.push(item.at, item.until);
   }
   if (data.verdict.time !== null) times.push(data.verdict.time);
   const sorted = new Float64Array(times).sort();
-  const at = [BEGIN], height = [0];
+  const at = [BEGIN];
+  const height = [0];
   for (const time of sorted) {
     if (time < BEGIN || time > END) continue;
     const gap = time - at[at.length - 1];
@@ -158,22 +229,27 @@ function rebuild() {
 function layOut() {
   for (const item of messages) {
     item.y = toY(item.at);
-    item.it.ends.forEach((end, n) => {
+    item.record.ends.forEach((end, n) => {
       item.ys[n] = toY(end.at);
       item.hs[n] = toY(end.held === undefined ? end.at : end.held);
     });
   }
   for (const item of marks) item.y = toY(item.at);
   for (const list of [writes, operations, spans, cuts]) {
-    for (const item of list) { item.y = toY(item.at); item.y2 = toY(item.until); }
+    for (const item of list) {
+      item.y = toY(item.at);
+      item.y2 = toY(item.until);
+    }
   }
 }
 
 function segment(list, value) {
-  let low = 0, high = list.length - 1;
+  let low = 0;
+  let high = list.length - 1;
   while (high - low > 1) {
     const middle = (low + high) >> 1;
-    if (list[middle] <= value) low = middle; else high = middle;
+    if (list[middle] <= value) low = middle;
+    else high = middle;
   }
   return low;
 }
@@ -182,7 +258,7 @@ function between(from, to, value) {
   if (from.length < 2) return to[0];
   const clamped = Math.min(Math.max(value, from[0]), from[from.length - 1]);
   const low = segment(from, clamped);
-  return to[low] + (to[low + 1] - to[low]) * (clamped - from[low]) / (from[low + 1] - from[low]);
+  return to[low] + ((to[low + 1] - to[low]) * (clamped - from[low])) / (from[low + 1] - from[low]);
 }
 
 const toY = (time) => between(knots.at, knots.height, time);
@@ -193,11 +269,11 @@ const laneX = (lane) => columns[lane];
 const millis = (time) => Number((time / 1e6).toPrecision(3)) + " ms";
 /// Times and indexes are written as in describe/mod.rs.
 const clock = (time, digits = 3) => (Math.floor(time / 10 ** (9 - digits)) / 10 ** digits).toFixed(digits) + " s";
-const indexName = (index) => index < RESTORE_GAP ? String(index) : `1:${index - RESTORE_GAP}`;
+const indexName = (index) => (index < RESTORE_GAP ? String(index) : `1:${index - RESTORE_GAP}`);
 
 function clampView() {
-  const room = height - TOP;
-  const most = knots.whole * state.zoom + MARGIN - room;
+  const viewportHeight = height - TOP;
+  const most = knots.whole * state.zoom + MARGIN - viewportHeight;
   state.scroll = Math.min(Math.max(state.scroll, -MARGIN / 2), Math.max(most, -MARGIN / 2));
   state.shift = Math.min(Math.max(state.shift, 0), Math.max(laneWidth() * rows.length + GUTTER - width, 0));
 }
@@ -233,16 +309,19 @@ function showTime(time, share = 0.5) {
 
 // ---- Search, and the causal past of an event.
 function find() {
-  const words = state.search.trim().toLowerCase();
-  const index = /^#([\d:]+)$/.exec(words);
+  const query = state.search.trim().toLowerCase();
+  const index = /^#([\d:]+)$/.exec(query);
   matching = 0;
   for (const item of events) {
-    const hit = !words || (index ? indexName(item.it.index) === index[1] : item.text.includes(words) ||
-      item.lanes.some((lane) => data.lanes[lane].name === words));
+    const hit =
+      !query ||
+      (index
+        ? indexName(item.record.index) === index[1]
+        : item.text.includes(query) || item.lanes.some((lane) => data.lanes[lane].name === query));
     item.dim = !hit || (state.past !== null && !isPast(item));
-    if (item.shown && hit && words) matching += 1;
+    if (item.shown && hit && query) matching += 1;
   }
-  byId("found").textContent = words ? `${matching} found` : "";
+  byId("found").textContent = query ? `${matching} found` : "";
 }
 
 /// The causal past: for each lane, everything up to the last message that causally precedes the event, directly or
@@ -250,11 +329,14 @@ function find() {
 /// arrives.
 function pastOf(item) {
   const bound = data.lanes.map(() => -1);
-  const lane = item.sort === "message" ? item.it.from : item.lanes[0];
+  const lane = item.sort === "message" ? item.record.from : item.lanes[0];
   if (lane === undefined) return null;
   bound[lane] = item.at;
-  const arrivals = messages.flatMap((message) => message.it.ends.filter((end) => end.how === "taken")
-    .map((end) => [end.at, message.it.from, message.it.to, message.it.sent]));
+  const arrivals = messages.flatMap((message) =>
+    message.record.ends
+      .filter((end) => end.how === "taken")
+      .map((end) => [end.at, message.record.from, message.record.to, message.record.sent]),
+  );
   arrivals.sort((a, b) => b[0] - a[0]);
   for (const [at, from, to, sent] of arrivals) {
     if (at <= bound[to]) bound[from] = Math.max(bound[from], sent);
@@ -263,7 +345,7 @@ function pastOf(item) {
 }
 
 function isPast(item) {
-  if (item.sort === "message") return item.at <= state.past[item.it.from];
+  if (item.sort === "message") return item.at <= state.past[item.record.from];
   return item.lanes.length === 0 ? item.at <= Math.max(...state.past) : item.at <= state.past[item.lanes[0]];
 }
 
@@ -271,15 +353,36 @@ function isPast(item) {
 function resize() {
   const ratio = window.devicePixelRatio || 1;
   const box = byId("stage").getBoundingClientRect();
-  [width, height] = [Math.max(box.width, 300), Math.max(box.height, 150)];
-  for (const [target, w, h] of [[canvas, width, height], [minimap, 64, height]]) {
+  width = Math.max(box.width, 300);
+  height = Math.max(box.height, 150);
+  for (const [target, w, h] of [
+    [canvas, width, height],
+    [minimap, 64, height],
+  ]) {
     target.width = Math.round(w * ratio);
     target.height = Math.round(h * ratio);
     target.getContext("2d").setTransform(ratio, 0, 0, ratio, 0, 0);
   }
   const style = getComputedStyle(document.documentElement);
-  for (const name of ["paper", "panel", "ink", "quiet", "rule", "lane", "grid", "hatch", "pause", "bad", "good", "cut",
-    "select", "focus", "follower", ...FAMILIES]) colour[name] = style.getPropertyValue("--" + name).trim();
+  for (const name of [
+    "paper",
+    "panel",
+    "ink",
+    "quiet",
+    "rule",
+    "lane",
+    "grid",
+    "hatch",
+    "pause",
+    "bad",
+    "good",
+    "cut",
+    "select",
+    "focus",
+    "follower",
+    ...FAMILIES,
+  ])
+    colour[name] = style.getPropertyValue("--" + name).trim();
   glance = null;
   colour.dark = window.matchMedia("(prefers-color-scheme: dark)").matches;
 }
@@ -292,8 +395,20 @@ function viewColour(view, alpha = 1) {
 }
 
 function draw() {
-  drawn = { lanes: 0, arrows: 0, crosses: 0, downs: 0, pauses: 0, leaders: 0, cuts: 0, writes: 0, durable: 0, marks: 0,
-    operations: 0, violations: 0 };
+  drawn = {
+    lanes: 0,
+    arrows: 0,
+    crosses: 0,
+    downs: 0,
+    pauses: 0,
+    leaders: 0,
+    cuts: 0,
+    writes: 0,
+    durable: 0,
+    marks: 0,
+    operations: 0,
+    violations: 0,
+  };
   visible = [];
   columns = data.lanes.map((lane, number) => GUTTER + (rows.indexOf(number) + 0.42) * laneWidth() - state.shift);
   taken = new Uint8Array(GRID * (Math.ceil(height / 4) + 24));
@@ -330,7 +445,8 @@ const inSight = (from, to) => screen(to) >= TOP - 20 && screen(from) <= height +
 const GRID = 512;
 let taken = new Uint8Array(0);
 function reserveLabel(x, y, length) {
-  const row = Math.round(y / 4), first = Math.max(Math.floor(x / 16), 0);
+  const row = Math.round(y / 4);
+  const first = Math.max(Math.floor(x / 16), 0);
   const last = Math.min(Math.floor((x + length) / 16), GRID - 1);
   if (row < 0 || (row + 3) * GRID > taken.length) return false;
   const cells = [row, row + 1, row + 2].map((row) => taken.subarray(row * GRID + first, row * GRID + last + 1));
@@ -344,7 +460,7 @@ function paths() {
   const known = new Map();
   const get = (key) => {
     let path = known.get(key);
-    if (!path) known.set(key, path = new Path2D());
+    if (!path) known.set(key, (path = new Path2D()));
     return path;
   };
   return { known, get };
@@ -361,7 +477,8 @@ function write(text, x, y, fill, font = FONT) {
 }
 
 function hatch(x, y, w, h, stroke, step = 7) {
-  const top = Math.max(y, TOP - 10), bottom = Math.min(y + h, height + 10);
+  const top = Math.max(y, TOP - 10);
+  const bottom = Math.min(y + h, height + 10);
   if (bottom <= top) return;
   pen.save();
   pen.beginPath();
@@ -369,7 +486,10 @@ function hatch(x, y, w, h, stroke, step = 7) {
   pen.clip();
   pen.beginPath();
   const first = Math.floor((top - w) / step) * step;
-  for (let at = first; at < bottom; at += step) { pen.moveTo(x, at + w); pen.lineTo(x + w, at); }
+  for (let at = first; at < bottom; at += step) {
+    pen.moveTo(x, at + w);
+    pen.lineTo(x + w, at);
+  }
   pen.strokeStyle = stroke;
   pen.lineWidth = 1;
   pen.stroke();
@@ -383,7 +503,9 @@ function drawCuts() {
     at += 1;
     if (!inSight(item.y, item.y2)) continue;
     drawn.cuts += 1;
-    const top = screen(item.y), bottom = Math.max(screen(item.y2), top + 2), w = laneWidth();
+    const top = screen(item.y);
+    const bottom = Math.max(screen(item.y2), top + 2);
+    const w = laneWidth();
     item.groups.forEach((group, side) => {
       pen.fillStyle = colour[tints[side % tints.length]];
       pen.globalAlpha = colour.dark ? 0.13 : 0.085;
@@ -394,7 +516,10 @@ function drawCuts() {
     pen.strokeStyle = colour.cut;
     pen.lineWidth = 1;
     pen.beginPath();
-    for (const y of [top, bottom]) { pen.moveTo(GUTTER - 8, y); pen.lineTo(width, y); }
+    for (const y of [top, bottom]) {
+      pen.moveTo(GUTTER - 8, y);
+      pen.lineTo(width, y);
+    }
     pen.stroke();
     pen.setLineDash([]);
     pen.lineWidth = 3;
@@ -405,8 +530,8 @@ function drawCuts() {
     pen.stroke();
     // A cut is labelled at its beginning with the plan line that caused it.
     const y = Math.min(TOP + 14, bottom - 2);
-    if (top < TOP && bottom > TOP + 10 && reserveLabel(GUTTER + 4, y, item.it.text.length * 7.4)) {
-      labels.push([item.it.text, GUTTER + 4, y, colour.cut, BOLD]);
+    if (top < TOP && bottom > TOP + 10 && reserveLabel(GUTTER + 4, y, item.record.text.length * 7.4)) {
+      labels.push([item.record.text, GUTTER + 4, y, colour.cut, BOLD]);
     }
     visible.push([item, x - 2, Math.max(top, TOP), x + 2, Math.min(bottom, height)]);
   }
@@ -416,7 +541,8 @@ function drawTimes() {
   pen.strokeStyle = colour.grid;
   pen.lineWidth = 1;
   pen.textAlign = "right";
-  const step = 64, first = Math.floor(state.scroll / step) * step;
+  const step = 64;
+  const first = Math.floor(state.scroll / step) * step;
   for (let y = first; y < state.scroll + height; y += step) {
     const at = y / state.zoom;
     if (at < 0 || at > knots.whole || Math.abs(screen(at) - screen(toY(state.moment))) < 16) continue;
@@ -426,14 +552,15 @@ function drawTimes() {
     pen.stroke();
     pen.font = FONT;
     pen.fillStyle = colour.quiet;
-    const digits = knots.whole * state.zoom > 60 * (END - BEGIN) / 1e6 ? 5 : 4;
+    const digits = knots.whole * state.zoom > (60 * (END - BEGIN)) / 1e6 ? 5 : 4;
     pen.fillText(clock(toTime(at), digits), GUTTER - 30, screen(at) + 4, GUTTER - 32);
   }
   pen.textAlign = "left";
 }
 
 function drawLanes() {
-  const bottom = Math.min(screen(knots.whole), height), top = Math.max(screen(0), TOP);
+  const bottom = Math.min(screen(knots.whole), height);
+  const top = Math.max(screen(0), TOP);
   for (const lane of rows) {
     drawn.lanes += 1;
     pen.strokeStyle = colour.lane;
@@ -444,28 +571,29 @@ function drawLanes() {
     pen.stroke();
   }
   // More important states are drawn later, on top.
-  for (const what of ["slow", "follows", "stands", "leads", "paused", "down"]) {
+  for (const activity of ["slow", "follows", "stands", "leads", "paused", "down"]) {
     for (const item of spans) {
-      if (item.it.what !== what || !state.lanes[item.it.lane] || !inSight(item.y, item.y2)) continue;
-      drawSpan(item, laneX(item.it.lane), screen(item.y), Math.max(screen(item.y2) - screen(item.y), 1.5));
+      if (item.record.what !== activity || !state.lanes[item.record.lane] || !inSight(item.y, item.y2)) continue;
+      drawSpan(item, laneX(item.record.lane), screen(item.y), Math.max(screen(item.y2) - screen(item.y), 1.5));
     }
   }
 }
 
 function drawSpan(item, x, y, h) {
-  const { what, view, text } = item.it;
-  const from = Math.max(y, TOP - 20), size = Math.min(y + h, height + 20) - from;
+  const { what: activity, view, text } = item.record;
+  const from = Math.max(y, TOP - 20);
+  const size = Math.min(y + h, height + 20) - from;
   let half = 4;
-  if (what === "follows") {
+  if (activity === "follows") {
     pen.fillStyle = viewColour(view, 0.85);
     pen.fillRect(x - 2.5, from, 5, size);
-  } else if (what === "stands") {
+  } else if (activity === "stands") {
     pen.strokeStyle = viewColour(view);
     pen.lineWidth = 1.5;
     pen.setLineDash([3, 3]);
     pen.strokeRect(x - 6, y, 12, h);
     pen.setLineDash([]);
-  } else if (what === "leads") {
+  } else if (activity === "leads") {
     drawn.leaders += 1;
     half = 8;
     pen.fillStyle = viewColour(view, 0.22);
@@ -474,19 +602,22 @@ function drawSpan(item, x, y, h) {
     pen.fillRect(x - 6, from, 12, size);
     // The label stays visible when the beginning of a long leadership is scrolled out of view.
     if (size > 30 && y < TOP) {
-      const at = Math.min(Math.max(y + 14, TOP + 16), y + h - 6), words = "leads " + data.views[view];
-      if (reserveLabel(x + 14, at, words.length * 6.6)) labels.push([words, x + 14, at, viewColour(view), BOLD]);
+      const at = Math.min(Math.max(y + 14, TOP + 16), y + h - 6);
+      const caption = "leads " + data.views[view];
+      if (reserveLabel(x + 14, at, caption.length * 6.6)) labels.push([caption, x + 14, at, viewColour(view), BOLD]);
     }
-  } else if (what === "slow") {
+  } else if (activity === "slow") {
     pen.strokeStyle = colour.pause;
     pen.lineWidth = 1.5;
     pen.setLineDash([1, 5]);
     pen.beginPath();
-    pen.moveTo(x - 14, from); pen.lineTo(x - 14, from + size);
+    pen.moveTo(x - 14, from);
+    pen.lineTo(x - 14, from + size);
     pen.stroke();
     pen.setLineDash([]);
   } else {
-    const down = what === "down", w = down ? 24 : 22;
+    const down = activity === "down";
+    const w = down ? 24 : 22;
     half = w / 2;
     drawn[down ? "downs" : "pauses"] += 1;
     pen.fillStyle = down ? colour.paper : colour.pause;
@@ -523,25 +654,34 @@ function drawMessages() {
   const named = [];
   for (const item of messages) {
     if (!item.shown) continue;
-    const [x1, x2] = [laneX(item.it.from), laneX(item.it.to)];
-    const y1 = screen(item.y), [lines, heads, crosses, waits] = path(item.dim ? item.dimmed : item.family);
+    const x1 = laneX(item.record.from);
+    const x2 = laneX(item.record.to);
+    const y1 = screen(item.y);
+    const [lines, heads, crosses, waits] = path(item.dim ? item.dimmed : item.family);
     for (let n = 0; n < item.ys.length; n += 1) {
-      const end = item.it.ends[n];
+      const end = item.record.ends[n];
       let y2 = screen(item.ys[n]);
       if (y2 < TOP - 20 || y1 > height + 20) continue;
       drawn.arrows += 1;
       const held = screen(item.hs[n]);
       let tox = x2 > x1 ? x2 - 5 : x2 + 5;
-      if (end.how === "lost" && end.at === item.at) { tox = x1 + (x2 - x1) * 0.4; y2 = y1 + 14; }
-      else if (end.how === "flying") tox = x1 + (x2 - x1) * 0.8;
-      else if (held !== y2) { waits.moveTo(tox, held); waits.lineTo(tox, y2); }
+      if (end.how === "lost" && end.at === item.at) {
+        tox = x1 + (x2 - x1) * 0.4;
+        y2 = y1 + 14;
+      } else if (end.how === "flying") tox = x1 + (x2 - x1) * 0.8;
+      else if (held !== y2) {
+        waits.moveTo(tox, held);
+        waits.lineTo(tox, y2);
+      }
       const toy = end.how === "taken" || end.held !== undefined ? held : y2;
       lines.moveTo(x1, y1);
       lines.lineTo(tox, toy);
       if (end.how === "lost") {
         drawn.crosses += 1;
-        crosses.moveTo(tox - 4, toy - 4); crosses.lineTo(tox + 4, toy + 4);
-        crosses.moveTo(tox + 4, toy - 4); crosses.lineTo(tox - 4, toy + 4);
+        crosses.moveTo(tox - 4, toy - 4);
+        crosses.lineTo(tox + 4, toy + 4);
+        crosses.moveTo(tox + 4, toy - 4);
+        crosses.lineTo(tox - 4, toy + 4);
       } else if (end.how === "taken" && !isFar()) {
         head(heads, x1, y1, tox, toy);
       }
@@ -550,7 +690,8 @@ function drawMessages() {
     }
   }
   for (const [key, [lines, heads, crosses, waits]] of strokes) {
-    const dim = key.endsWith("~"), family = dim ? key.slice(0, -1) : key;
+    const dim = key.endsWith("~");
+    const family = dim ? key.slice(0, -1) : key;
     pen.globalAlpha = dim ? 0.1 : family === "heartbeat" || family === "link" ? 0.65 : 0.92;
     pen.strokeStyle = pen.fillStyle = colour[family];
     pen.lineWidth = family === "heartbeat" || family === "link" ? 0.9 : 1.4;
@@ -569,19 +710,23 @@ function drawMessages() {
 }
 
 function head(path, x1, y1, x2, y2) {
-  const length = Math.hypot(x2 - x1, y2 - y1) || 1, ux = (x2 - x1) / length, uy = (y2 - y1) / length;
+  const length = Math.hypot(x2 - x1, y2 - y1) || 1;
+  const ux = (x2 - x1) / length;
+  const uy = (y2 - y1) / length;
   path.moveTo(x2, y2);
   path.lineTo(x2 - ux * 8 - uy * 3.4, y2 - uy * 8 + ux * 3.4);
   path.lineTo(x2 - ux * 8 + uy * 3.4, y2 - uy * 8 - ux * 3.4);
   path.closePath();
 }
 
-/// Draws the name of an arrow along it, near its head, if there is room.
+/// Draws the name of an arrow along it, near its head, if it fits.
 function nameArrow(item, x1, y1, x2, y2) {
-  const length = Math.hypot(x2 - x1, y2 - y1), size = item.label.length * 6 + 4;
+  const length = Math.hypot(x2 - x1, y2 - y1);
+  const size = item.label.length * 6 + 4;
   if (length < size + 26 || Math.abs(y2 - y1) > length * 0.8) return;
   const share = Math.min(0.5, (size / 2 + (x2 < x1 ? 90 : 22)) / length);
-  const x = x2 - (x2 - x1) * share, y = y2 - (y2 - y1) * share;
+  const x = x2 - (x2 - x1) * share;
+  const y = y2 - (y2 - y1) * share;
   if (!reserveLabel(x - size / 2, y - 4, size)) return;
   pen.save();
   pen.translate(x, y);
@@ -592,34 +737,41 @@ function nameArrow(item, x1, y1, x2, y2) {
 }
 
 function drawWrites() {
-  const near = !isFar(), { known, get } = paths();
+  const near = !isFar();
+  const { known, get } = paths();
   for (const item of writes) {
     if (!item.shown || !inSight(item.y, item.y2)) continue;
     drawn.writes += 1;
-    const { how } = item.it, x = laneX(item.it.lane) - 13, y = screen(item.y), y2 = screen(item.y2);
-    const key = (how === "failed" || how === "doubt" ? "bad" : "ink") + (item.dim ? "~" : "");
-    if (how === "durable") drawn.durable += 1;
+    const { how: outcome } = item.record;
+    const x = laneX(item.record.lane) - 13;
+    const y = screen(item.y);
+    const y2 = screen(item.y2);
+    const key = (outcome === "failed" || outcome === "doubt" ? "bad" : "ink") + (item.dim ? "~" : "");
+    if (outcome === "durable") drawn.durable += 1;
     visible.push([item, x - 1, y, x + 1, y2]);
     const line = get("line " + key);
-    line.moveTo(x, y); line.lineTo(x, y2);
+    line.moveTo(x, y);
+    line.lineTo(x, y2);
     if (!near) continue;
     disc(get("open " + key), x, y, 2.6);
-    if (how === "durable") disc(get("full " + key), x, y2, 3);
-    else if (how === "cached") disc(get("open " + key), x, y2, 2.6);
-    else if (how !== "open") {
-      line.moveTo(x - 3.5, y2 - 3.5); line.lineTo(x + 3.5, y2 + 3.5);
-      line.moveTo(x + 3.5, y2 - 3.5); line.lineTo(x - 3.5, y2 + 3.5);
+    if (outcome === "durable") disc(get("full " + key), x, y2, 3);
+    else if (outcome === "cached") disc(get("open " + key), x, y2, 2.6);
+    else if (outcome !== "open") {
+      line.moveTo(x - 3.5, y2 - 3.5);
+      line.lineTo(x + 3.5, y2 + 3.5);
+      line.moveTo(x + 3.5, y2 - 3.5);
+      line.lineTo(x - 3.5, y2 + 3.5);
     }
   }
   pen.lineWidth = 1.1;
-  for (const what of ["line", "open", "full"]) {
+  for (const shape of ["line", "open", "full"]) {
     for (const [key, path] of known) {
-      if (!key.startsWith(what)) continue;
+      if (!key.startsWith(shape)) continue;
       pen.globalAlpha = key.endsWith("~") ? 0.12 : 1;
       pen.strokeStyle = colour[key.includes("bad") ? "bad" : "ink"];
-      pen.fillStyle = what === "open" ? colour.paper : pen.strokeStyle;
-      if (what !== "line") pen.fill(path);
-      if (what !== "full") pen.stroke(path);
+      pen.fillStyle = shape === "open" ? colour.paper : pen.strokeStyle;
+      if (shape !== "line") pen.fill(path);
+      if (shape !== "full") pen.stroke(path);
     }
   }
   pen.globalAlpha = 1;
@@ -631,25 +783,53 @@ function disc(path, x, y, radius) {
 }
 
 const MARKS = {
-  down: "bad", loss: "bad", differs: "bad", rots: "bad", "snapshot lost": "bad", crashes: "bad", "cut short": "bad",
-  unsynced: "bad", leads: "election", stands: "election", "steps down": "election", promises: "election",
-  "pre-vote": "election", accepts: "replication", proposes: "replication", commits: "commit",
-  applies: "commit", chosen: "good", snapshot: "snapshot", installs: "snapshot", restores: "snapshot",
-  starts: "good", plan: "cut", healed: "good", clock: "pause", retries: "client", "no answer": "client",
+  down: "bad",
+  loss: "bad",
+  differs: "bad",
+  rots: "bad",
+  "snapshot lost": "bad",
+  crashes: "bad",
+  "cut short": "bad",
+  unsynced: "bad",
+  leads: "election",
+  stands: "election",
+  "steps down": "election",
+  promises: "election",
+  "pre-vote": "election",
+  accepts: "replication",
+  proposes: "replication",
+  commits: "commit",
+  applies: "commit",
+  chosen: "good",
+  snapshot: "snapshot",
+  installs: "snapshot",
+  restores: "snapshot",
+  starts: "good",
+  plan: "cut",
+  healed: "good",
+  clock: "pause",
+  retries: "client",
+  "no answer": "client",
 };
 
 function drawMarks(rank) {
   const { known, get } = paths();
   for (const item of marks) {
-    if (item.it.rank !== rank || !item.shown) continue;
+    if (item.record.rank !== rank || !item.shown) continue;
     const y = screen(item.y);
     if (y < TOP - 10 || y > height + 10) continue;
     drawn.marks += 1;
-    const margin = item.it.lane === undefined, x = margin ? GUTTER - 24 : laneX(item.it.lane);
-    const name = MARKS[item.it.what] || "quiet", path = get(name + (item.dim ? "~" : ""));
+    const margin = item.record.lane === undefined;
+    const x = margin ? GUTTER - 24 : laneX(item.record.lane);
+    const name = MARKS[item.record.what] || "quiet";
+    const path = get(name + (item.dim ? "~" : ""));
     visible.push([item, x, y, x, y]);
     if (rank === 1) {
-      path.moveTo(x, y - 5); path.lineTo(x + 5, y); path.lineTo(x, y + 5); path.lineTo(x - 5, y); path.closePath();
+      path.moveTo(x, y - 5);
+      path.lineTo(x + 5, y);
+      path.lineTo(x, y + 5);
+      path.lineTo(x - 5, y);
+      path.closePath();
     } else if (isFar()) {
       path.rect(x - 1.5, y - 1, 3, 2);
     } else {
@@ -669,12 +849,14 @@ function drawMarks(rank) {
 }
 
 function labelMark(item, x, y, margin, fill) {
-  const { what, rank, text } = item.it, font = rank === 1 ? BOLD : FONT;
-  // The span of a member that is down has the same text.
-  if (["down", "unsynced", "disk forgets"].includes(what)) return;
-  const said = what === "plan" ? text : item.label;
-  const short = said.length > 46 ? said.slice(0, 45) + "…" : said, at = x + (margin ? 10 : 12);
-  if (what === "plan") y -= 9;
+  const { what: kind, rank, text } = item.record;
+  const font = rank === 1 ? BOLD : FONT;
+  // These events need no label, because the bar of a member that is down shows the same text.
+  if (["down", "unsynced", "disk forgets"].includes(kind)) return;
+  const caption = kind === "plan" ? text : item.label;
+  const short = caption.length > 46 ? caption.slice(0, 45) + "…" : caption;
+  const at = x + (margin ? 10 : 12);
+  if (kind === "plan") y -= 9;
   if (reserveLabel(at, y, short.length * 5.9)) labels.push([short, at, y + 4, fill, font]);
 }
 
@@ -683,25 +865,33 @@ function drawOperations() {
   for (const item of operations) {
     if (!item.shown || !inSight(item.y, item.y2)) continue;
     drawn.operations += 1;
-    const { how, lane, asked, answer } = item.it, x = laneX(lane) + 7 + item.slot * 7;
-    const y = screen(item.y), h = Math.max(screen(item.y2) - y, 3);
-    const from = Math.max(y, TOP - 30), size = Math.min(y + h, height + 30) - from;
+    const { how: outcome, lane, asked, answer: reply } = item.record;
+    const x = laneX(lane) + 7 + item.slot * 7;
+    const y = screen(item.y);
+    const h = Math.max(screen(item.y2) - y, 3);
+    const from = Math.max(y, TOP - 30);
+    const size = Math.min(y + h, height + 30) - from;
     pen.globalAlpha = item.dim ? 0.12 : 1;
-    pen.strokeStyle = pen.fillStyle = colour[paint[how]];
+    pen.strokeStyle = pen.fillStyle = colour[paint[outcome]];
     pen.lineWidth = 1.3;
     pen.beginPath();
     pen.roundRect(x - 2.5, from, 5, size, 2.5);
-    if (how === "done") pen.fill();
-    else { if (how === "unknown" || how === "open") pen.setLineDash([3, 3]); pen.stroke(); pen.setLineDash([]); }
+    if (outcome === "done") pen.fill();
+    else {
+      if (outcome === "unknown" || outcome === "open") pen.setLineDash([3, 3]);
+      pen.stroke();
+      pen.setLineDash([]);
+    }
     pen.globalAlpha = 1;
     visible.push([item, x, from, x, from + size]);
     if (item.dim) continue;
     const cap = Math.max(Math.floor(Math.min(laneWidth() - 20, width - x - 8) / 6), 10);
-    const short = (text) => text.length > cap ? text.slice(0, cap - 1) + "…" : text;
-    const at = x + 8, top = Math.max(y + 8, Math.min(TOP + 12, y + h - 24));
+    const short = (text) => (text.length > cap ? text.slice(0, cap - 1) + "…" : text);
+    const at = x + 8;
+    const top = Math.max(y + 8, Math.min(TOP + 12, y + h - 24));
     if (reserveLabel(at, top, short(asked).length * 5.9)) labels.push([short(asked), at, top + 4, colour.ink, BOLD]);
-    if (h > 18 && how !== "open" && reserveLabel(at, y + h - 4, short(answer).length * 5.9)) {
-      labels.push([short(answer), at, y + h - 4, colour[paint[how]], FONT]);
+    if (h > 18 && outcome !== "open" && reserveLabel(at, y + h - 4, short(reply).length * 5.9)) {
+      labels.push([short(reply), at, y + h - 4, colour[paint[outcome]], FONT]);
     }
   }
 }
@@ -710,7 +900,8 @@ function drawOperations() {
 function drawLosses() {
   for (const { at, member, batch, lost } of loss ? [...loss.losses, loss.rival].filter(Boolean) : []) {
     const text = `${lost ? "loses" : "commits"} “${batchLabel(batch).slice(0, 20)}”${lost ? "" : " instead"}`;
-    const x = laneX(member) + 16, y = screen(toY(at)) + (lost ? 26 : -8);
+    const x = laneX(member) + 16;
+    const y = screen(toY(at)) + (lost ? 26 : -8);
     if (state.lanes[member] && reserveLabel(x, y, text.length * 6.6)) labels.push([text, x, y + 4, colour.bad, BOLD]);
   }
 }
@@ -724,9 +915,11 @@ function drawViolation() {
   pen.fillStyle = pen.strokeStyle = colour.bad;
   pen.lineWidth = 2;
   pen.beginPath();
-  pen.moveTo(0, y); pen.lineTo(width, y);
+  pen.moveTo(0, y);
+  pen.lineTo(width, y);
   pen.stroke();
-  const text = "violated: " + oracle, size = text.length * 6.6 + 14;
+  const text = "violated: " + oracle;
+  const size = text.length * 6.6 + 14;
   labels.push(["", 0, 0, colour.bad, BOLD]);
   pen.fillStyle = "#b00e28";
   pen.beginPath();
@@ -736,7 +929,7 @@ function drawViolation() {
   pen.fillStyle = "#fff";
   pen.fillText(text, width - size - 1, y + 18);
   reserveLabel(width - size - 8, y + 17, size);
-  visible.push([{ sort: "violation", it: data.verdict, at: time, until: time, lanes: [] }, 0, y, width, y]);
+  visible.push([{ sort: "violation", record: data.verdict, at: time, until: time, lanes: [] }, 0, y, width, y]);
 }
 
 function drawSelection() {
@@ -748,7 +941,10 @@ function drawSelection() {
     pen.beginPath();
     if (Math.abs(x1 - x2) + Math.abs(y1 - y2) < 2) pen.arc(x1, y1, 8, 0, 7);
     else if (item.sort === "span") pen.rect(x1 - 2, y1, x2 - x1 + 4, y2 - y1);
-    else { pen.moveTo(x1, y1); pen.lineTo(x2, y2); }
+    else {
+      pen.moveTo(x1, y1);
+      pen.lineTo(x2, y2);
+    }
     pen.stroke();
     pen.globalAlpha = 1;
   }
@@ -775,8 +971,9 @@ function drawHead() {
 
 /// A map of the whole run: leaders, members that were down, activity, and the position of the viewport.
 function drawMinimap() {
-  const ink = minimap.getContext("2d"), tall = (y) => 6 + y / knots.whole * (height - 12);
-  if (!glance) drawMinimapBase(glance = glancePicture, tall);
+  const ink = minimap.getContext("2d");
+  const tall = (y) => 6 + (y / knots.whole) * (height - 12);
+  if (!glance) drawMinimapBase((glance = glancePicture), tall);
   ink.clearRect(0, 0, 64, height);
   ink.drawImage(glance, 0, 0, 64, height);
   const top = tall(Math.max(state.scroll / state.zoom, 0));
@@ -794,18 +991,25 @@ function drawMinimapBase(picture, tall) {
   if (picture.height !== minimap.height) picture.height = minimap.height;
   ink.setTransform(minimap.width / 64, 0, 0, minimap.height / height, 0, 0);
   ink.clearRect(0, 0, 64, height);
-  const members = data.lanes.filter((lane) => !lane.client).length, w = Math.min(30 / members, 8);
+  const members = data.lanes.filter((lane) => !lane.client).length;
+  const w = Math.min(30 / members, 8);
   for (const item of spans) {
-    const { what, lane, view } = item.it;
-    if (lane >= members || !["follows", "leads", "down", "paused"].includes(what)) continue;
-    ink.fillStyle = what === "down" ? colour.hatch : what === "paused" ? colour.pause
-      : viewColour(view, what === "leads" ? 1 : 0.3);
+    const { what: activity, lane, view } = item.record;
+    if (lane >= members || !["follows", "leads", "down", "paused"].includes(activity)) continue;
+    ink.fillStyle =
+      activity === "down"
+        ? colour.hatch
+        : activity === "paused"
+          ? colour.pause
+          : viewColour(view, activity === "leads" ? 1 : 0.3);
     ink.fillRect(8 + lane * w, tall(item.y), w - 1, Math.max(tall(item.y2) - tall(item.y), 1));
   }
   const density = new Uint16Array(Math.ceil(height) + 1);
   for (const item of messages) if (item.shown) density[Math.round(tall(item.y))] += 1;
   ink.fillStyle = colour.replication;
-  density.forEach((count, y) => { if (count) ink.fillRect(41, y, Math.min(2 + count * 1.5, 17), 1); });
+  density.forEach((count, y) => {
+    if (count) ink.fillRect(41, y, Math.min(2 + count * 1.5, 17), 1);
+  });
   ink.strokeStyle = colour.cut;
   for (const item of cuts) ink.strokeRect(4.5, tall(item.y), 1, Math.max(tall(item.y2) - tall(item.y), 1));
   if (data.verdict.time !== null) {
@@ -816,7 +1020,8 @@ function drawMinimapBase(picture, tall) {
 
 // ---- Finding the element under the pointer.
 function hit(x, y) {
-  let best = null, least = 7;
+  let best = null;
+  let least = 7;
   for (let n = visible.length - 1; n >= 0; n -= 1) {
     const [item, x1, y1, x2, y2] = visible[n];
     if (item.dim) continue;
@@ -830,59 +1035,118 @@ function hit(x, y) {
 const outside = (x, y, x1, y1, x2, y2) => Math.max(x1 - x, x - x2, y1 - y, y - y2, 0);
 
 function distance(x, y, x1, y1, x2, y2) {
-  const dx = x2 - x1, dy = y2 - y1, square = dx * dx + dy * dy;
+  const dx = x2 - x1;
+  const dy = y2 - y1;
+  const square = dx * dx + dy * dy;
   const share = square ? Math.min(Math.max(((x - x1) * dx + (y - y1) * dy) / square, 0), 1) : 0;
   return Math.hypot(x - x1 - share * dx, y - y1 - share * dy);
 }
 
 const laneName = (lane) => data.lanes[lane].name;
-const copy = (end) => ({ taken: `taken at ${clock(end.at, 4)}`, flying: "still on its way when the run ended",
-  lost: `lost at ${clock(end.at, 4)}: ${end.why}` })[end.how] +
-  (end.held !== undefined ? `, after waiting since ${clock(end.held, 4)}` : "");
+const copy = (end) =>
+  ({
+    taken: `taken at ${clock(end.at, 4)}`,
+    flying: "still on its way when the run ended",
+    lost: `lost at ${clock(end.at, 4)}: ${end.why}`,
+  })[end.how] + (end.held !== undefined ? `, after waiting since ${clock(end.held, 4)}` : "");
 
 /// Describes an element as a title and pairs of label and value.
 function describe(item) {
-  const { it } = item;
+  const { record } = item;
   const about = [];
-  if (it.view !== undefined) about.push(["view", data.views[it.view]]);
-  if (it.index !== undefined) about.push(["index", indexName(it.index)]);
-  const span = (how) => [["from", clock(it.from, 4)], ["to", clock(it.to, 4)],
-    ["for", millis(it.to - it.from)], ...how];
+  if (record.view !== undefined) about.push(["view", data.views[record.view]]);
+  if (record.index !== undefined) about.push(["index", indexName(record.index)]);
+  const periodRows = (extraRows) => [
+    ["from", clock(record.from, 4)],
+    ["to", clock(record.to, 4)],
+    ["for", millis(record.to - record.from)],
+    ...extraRows,
+  ];
   switch (item.sort) {
-    case "message": return [`${data.kinds[it.kind].name}: ${laneName(it.from)} to ${laneName(it.to)}`, [
-      ["sent", clock(it.sent, 4)], ...it.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
-      ...it.ends.slice(0, 1).filter((end) => end.how === "taken").map((end) => ["took", millis(end.at - it.sent)]),
-      ...about], it.text];
-    case "mark": return [`${it.lane === undefined ? "" : laneName(it.lane) + " "}${it.what}`,
-      [["at", clock(it.at, 4)], ...about], it.text];
-    case "write": return [`${laneName(it.lane)}: disk`, span([["ended", { durable: "durable", failed: "in an error",
-      cached: "reported as done, but not synced",
-      doubt: "not before the crash: in doubt", open: "not before the run did" }[it.how]], ...about]), it.text];
-    case "operation": return [`${laneName(it.lane)}.${it.number}: ${it.asked}`, span([["answer", it.answer]]), ""];
-    case "cut": return [it.text,
-      span([["cut", it.links.map(([a, b]) => laneName(a) + ">" + laneName(b)).join(" ")]]), ""];
-    case "batch": return [`The batch at index ${indexName(it.index)}`,
-      [["state", it.state], ["view", it.accepted ?? "unknown"], ["digest", it.batch]], requestsOf(it.batch).join("\n")];
-    case "keys": return [`The keys of ${laneName(it.number)}`, [["at", clock(state.moment, 4)]], it.pairs.join("\n")];
-    case "partition": return ["Who is cut off from the rest?", [], ""];
-    case "violation": return ["violated: " + it.oracle, [["at", clock(it.time, 4)]], it.text];
-    default: return [`${laneName(it.lane)}: ${it.text}`, span([]), ""];
+    case "message":
+      return [
+        `${data.kinds[record.kind].name}: ${laneName(record.from)} to ${laneName(record.to)}`,
+        [
+          ["sent", clock(record.sent, 4)],
+          ...record.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
+          ...record.ends
+            .slice(0, 1)
+            .filter((end) => end.how === "taken")
+            .map((end) => ["took", millis(end.at - record.sent)]),
+          ...about,
+        ],
+        record.text,
+      ];
+    case "mark":
+      return [
+        `${record.lane === undefined ? "" : laneName(record.lane) + " "}${record.what}`,
+        [["at", clock(record.at, 4)], ...about],
+        record.text,
+      ];
+    case "write":
+      return [
+        `${laneName(record.lane)}: disk`,
+        periodRows([
+          [
+            "ended",
+            {
+              durable: "durable",
+              failed: "in an error",
+              cached: "reported as done, but not synced",
+              doubt: "not before the crash: in doubt",
+              open: "not before the run did",
+            }[record.how],
+          ],
+          ...about,
+        ]),
+        record.text,
+      ];
+    case "operation":
+      return [
+        `${laneName(record.lane)}.${record.number}: ${record.asked}`,
+        periodRows([["answer", record.answer]]),
+        "",
+      ];
+    case "cut":
+      return [
+        record.text,
+        periodRows([["cut", record.links.map(([a, b]) => laneName(a) + ">" + laneName(b)).join(" ")]]),
+        "",
+      ];
+    case "batch":
+      return [
+        `The batch at index ${indexName(record.index)}`,
+        [
+          ["state", record.state],
+          ["view", record.accepted ?? "unknown"],
+          ["digest", record.batch],
+        ],
+        requestsOf(record.batch).join("\n"),
+      ];
+    case "keys":
+      return [`The keys of ${laneName(record.number)}`, [["at", clock(state.moment, 4)]], record.pairs.join("\n")];
+    case "partition":
+      return ["Who is cut off from the rest?", [], ""];
+    case "violation":
+      return ["violated: " + record.oracle, [["at", clock(record.time, 4)]], record.text];
+    default:
+      return [`${laneName(record.lane)}: ${record.text}`, periodRows([]), ""];
   }
 }
 
 function element(name, text, parent, type) {
-  const made = document.createElement(name);
-  if (text) made.textContent = text;
-  if (type) made.className = type;
-  if (parent) parent.append(made);
-  return made;
+  const created = document.createElement(name);
+  if (text) created.textContent = text;
+  if (type) created.className = type;
+  if (parent) parent.append(created);
+  return created;
 }
 
 function button(text, parent, name, change) {
-  const made = element("button", text, parent);
-  made.type = "button";
-  made.addEventListener("click", () => act(name, change));
-  return made;
+  const created = element("button", text, parent);
+  created.type = "button";
+  created.addEventListener("click", () => act(name, change));
+  return created;
 }
 
 function select(item) {
@@ -890,21 +1154,33 @@ function select(item) {
   details.replaceChildren();
   details.hidden = !item;
   if (!item) return;
-  Object.assign(button("✕", details, "select", () => { clear(); select(null); }), { className: "close", title: "Close" });
+  Object.assign(
+    button("✕", details, "select", () => {
+      clear();
+      select(null);
+    }),
+    { className: "close", title: "Close" },
+  );
   const [title, pairs, raw] = describe(item);
   element("h2", title, details);
   const list = element("dl", "", details);
-  for (const [word, what] of pairs) { element("dt", word, list); element("dd", what, list); }
-  if (raw) element("p", raw, details, "raw");
-  if (isLive && item.sort === "message" && item.it.ends.some((end) => end.how !== "lost")) {
-    button("Drop this message", details, "action", () => dropMessage(item.it));
+  for (const [label, value] of pairs) {
+    element("dt", label, list);
+    element("dd", value, list);
   }
-  if (item.it.index !== undefined) {
-    const name = indexName(item.it.index);
+  if (raw) element("p", raw, details, "raw");
+  if (isLive && item.sort === "message" && item.record.ends.some((end) => end.how !== "lost")) {
+    button("Drop this message", details, "action", () => dropMessage(item.record));
+  }
+  if (item.record.index !== undefined) {
+    const name = indexName(item.record.index);
     button(`Follow index ${name}`, details, "search", () => search("#" + name));
   }
   if (item.lanes.length) {
-    button("Only its past", details, "past", () => { state.past = pastOf(item); find(); });
+    button("Only its past", details, "past", () => {
+      state.past = pastOf(item);
+      find();
+    });
   }
   if (state.search || state.past) button("Everything again", details, "search", clear);
 }
@@ -921,10 +1197,11 @@ function clear() {
 }
 
 function step(forward) {
-  const list = events.filter((item) => item.shown && !item.dim && item.it.rank !== 3);
+  const list = events.filter((item) => item.shown && !item.dim && item.record.rank !== 3);
   if (!list.length) return;
   let at = list.indexOf(state.selected);
-  if (at < 0 || list[at].at !== state.moment) at = list.findLastIndex((it) => it.at <= state.moment) + (forward ? 0 : 1);
+  if (at < 0 || list[at].at !== state.moment)
+    at = list.findLastIndex((item) => item.at <= state.moment) + (forward ? 0 : 1);
   const next = list[Math.min(Math.max(at + (forward ? 1 : -1), 0), list.length - 1)];
   select(next);
   pause();
@@ -957,48 +1234,91 @@ function setUp() {
   verdict.className = "chip " + (data.verdict.ok ? "ok" : "bad");
   const idle = data.is_generated ? 0 : data.lines.filter((line) => line.no_effect).length;
   if (data.verdict.ok && idle) verdict.append(`, but ${idle === 1 ? "a line has" : idle + " lines have"} no effect`);
-  const count = (ending) => data.overview.periods.reduce((sum, it) => sum + it.ends[ending], 0);
+  const count = (ending) => data.overview.periods.reduce((sum, period) => sum + period.ends[ending], 0);
   const failed = count(1) + count(2);
-  byId("facts").textContent = [data.verdict.ok && data.verdict.expected,
-    failed && `${failed} of ${failed + count(0)} requests without success`, `digest ${data.verdict.digest}`]
-    .filter(Boolean).join("; ");
-  Object.assign(byId("leftout"), { hidden: !data.left_out, textContent: !isLive ? data.left_out
-    : `Arrows cover ${clock(BEGIN)} to ${clock(END)} of ${clock(data.ended)}. Choose another time in the overview.` });
+  byId("facts").textContent = [
+    data.verdict.ok && data.verdict.expected,
+    failed && `${failed} of ${failed + count(0)} requests without success`,
+    `digest ${data.verdict.digest}`,
+  ]
+    .filter(Boolean)
+    .join("; ");
+  Object.assign(byId("leftout"), {
+    hidden: !data.left_out,
+    textContent: !isLive
+      ? data.left_out
+      : `Arrows cover ${clock(BEGIN)} to ${clock(END)} of ${clock(data.ended)}. Choose another time in the overview.`,
+  });
   for (const id of ["legend", "keys", "families", "lanes", "layers"]) byId(id).replaceChildren();
-  for (const [word, what] of [["thick bar", "leads a view; each view has its colour"],
-    ["thin bar", "has promised that view"], ["dashed box", "is a candidate for a view"], ["hatched", "down"],
-    ["amber", "paused; slow if dotted"], ["tinted band", "cut off; one tint for each side"],
-    ["hollow dot", "submitted to the disk, not durable"], ["filled dot", "durable"],
-    ["red cross", "lost: a message, or a write in doubt"], ["dotted line", "waits for a paused receiver"],
+  for (const [symbol, meaning] of [
+    ["thick bar", "leads a view; each view has its colour"],
+    ["thin bar", "has promised that view"],
+    ["dashed box", "is a candidate for a view"],
+    ["hatched", "down"],
+    ["amber", "paused; slow if dotted"],
+    ["tinted band", "cut off; one tint for each side"],
+    ["hollow dot", "submitted to the disk, not durable"],
+    ["filled dot", "durable"],
+    ["red cross", "lost: a message, or a write in doubt"],
+    ["dotted line", "waits for a paused receiver"],
     ["capsule", "a client's operation: full if done, hollow if not, dashed if unknown"],
     ["diamond", "changes the course of the run"],
-    ["left margin", "actions of the plan, and batches that are in fact chosen"]]) {
+    ["left margin", "actions of the plan, and batches that are in fact chosen"],
+  ]) {
     const line = element("div", "", byId("legend"));
-    element("b", word + " ", line);
-    line.append(" " + what);
+    element("b", symbol + " ", line);
+    line.append(" " + meaning);
   }
-  for (const [key, what] of [["+ -", "zoom"], ["0", "the whole run"], ["arrows", "move"], ["page up, down", "far"],
-    ["n, p", "next and previous event"], ["v", "to the violation"], ["t", "shorten idle time or show it to scale"],
-    ["c", "only the causal past of the selection"], ["/", "search"], ["o", "the overview"],
-    ["space", "play or pause"], ["esc", "show everything"]]) {
+  for (const [key, meaning] of [
+    ["+ -", "zoom"],
+    ["0", "the whole run"],
+    ["arrows", "move"],
+    ["page up, down", "far"],
+    ["n, p", "next and previous event"],
+    ["v", "to the violation"],
+    ["t", "shorten idle time or show it to scale"],
+    ["c", "only the causal past of the selection"],
+    ["/", "search"],
+    ["o", "the overview"],
+    ["space", "play or pause"],
+    ["esc", "show everything"],
+  ]) {
     const line = element("div", "", byId("keys"));
     element("b", key + " ", line);
-    line.append(" " + what);
+    line.append(" " + meaning);
   }
-  const there = new Set(messages.map((item) => item.family));
-  for (const family of FAMILIES.filter((family) => there.has(family))) {
-    filter("families", family, state.families[family], (on) => { state.families[family] = on; }, family);
+  const presentFamilies = new Set(messages.map((item) => item.family));
+  for (const family of FAMILIES.filter((family) => presentFamilies.has(family))) {
+    filter(
+      "families",
+      family,
+      state.families[family],
+      (on) => {
+        state.families[family] = on;
+      },
+      family,
+    );
   }
   data.lanes.forEach((lane, number) => {
-    filter("lanes", lane.name, state.lanes[number], (on) => { state.lanes[number] = on; });
+    filter("lanes", lane.name, state.lanes[number], (on) => {
+      state.lanes[number] = on;
+    });
   });
-  for (const [layer, text] of [["moments", "moments"], ["disk", "disk"], ["detail", "every note"]]) {
-    filter("layers", text, state.layers[layer], (on) => { state.layers[layer] = on; });
+  for (const [layer, text] of [
+    ["moments", "moments"],
+    ["disk", "disk"],
+    ["detail", "every note"],
+  ]) {
+    filter("layers", text, state.layers[layer], (on) => {
+      state.layers[layer] = on;
+    });
   }
 }
 
 function toggleEven() {
-  keepCentre(() => { state.even = !state.even; });
+  keepCentre(() => {
+    state.even = !state.even;
+  });
   byId("even").setAttribute("aria-pressed", String(state.even));
 }
 
@@ -1007,30 +1327,50 @@ function listen() {
   byId("out").addEventListener("click", () => act("zoom", () => zoomBy(1 / 1.5)));
   byId("fit").addEventListener("click", () => act("zoom", fit));
   byId("even").addEventListener("click", () => act("filter", toggleEven));
-  byId("search").addEventListener("input", (event) => act("search", () => {
-    state.search = event.target.value;
-    find();
-  }));
+  byId("search").addEventListener("input", (event) =>
+    act("search", () => {
+      state.search = event.target.value;
+      find();
+    }),
+  );
   byId("search").addEventListener("keydown", (event) => {
     if (event.key === "Enter") act("step", () => step(!event.shiftKey));
   });
-  canvas.addEventListener("wheel", (event) => {
-    event.preventDefault();
-    const y = event.offsetY;
-    if (event.ctrlKey || event.metaKey) act("zoom", () => zoomBy(Math.exp(-event.deltaY / 300), y));
-    else act("pan", () => {
-      const unit = event.deltaMode === 1 ? 16 : 1;
-      if (event.shiftKey) state.shift += event.deltaY * unit; else state.scroll += event.deltaY * unit;
-      state.shift += event.deltaX * unit;
-      clampView();
-    });
-  }, { passive: false });
+  canvas.addEventListener(
+    "wheel",
+    (event) => {
+      event.preventDefault();
+      const y = event.offsetY;
+      if (event.ctrlKey || event.metaKey) act("zoom", () => zoomBy(Math.exp(-event.deltaY / 300), y));
+      else
+        act("pan", () => {
+          const unit = event.deltaMode === 1 ? 16 : 1;
+          if (event.shiftKey) state.shift += event.deltaY * unit;
+          else state.scroll += event.deltaY * unit;
+          state.shift += event.deltaX * unit;
+          clampView();
+        });
+    },
+    { passive: false },
+  );
   drag();
-  minimap.addEventListener("pointerdown", (event) => { minimap.setPointerCapture(event.pointerId); jump(event); });
-  minimap.addEventListener("pointermove", (event) => { if (event.buttons) jump(event); });
+  minimap.addEventListener("pointerdown", (event) => {
+    minimap.setPointerCapture(event.pointerId);
+    jump(event);
+  });
+  minimap.addEventListener("pointermove", (event) => {
+    if (event.buttons) jump(event);
+  });
   document.addEventListener("keydown", key);
   // A resized canvas is empty, so it is redrawn at once to avoid flicker.
-  const fresh = () => { act("resize", () => { resize(); clampView(); }); cancelAnimationFrame(frame); flush(); };
+  const fresh = () => {
+    act("resize", () => {
+      resize();
+      clampView();
+    });
+    cancelAnimationFrame(frame);
+    flush();
+  };
   new ResizeObserver(() => {
     const box = byId("stage").getBoundingClientRect();
     if (Math.max(box.width, 300) !== width || Math.max(box.height, 150) !== height) fresh();
@@ -1054,7 +1394,8 @@ function drag() {
   canvas.addEventListener("pointermove", (event) => {
     const before = fingers.get(event.pointerId);
     if (!before) return point(event);
-    const [x, y] = [event.offsetX, event.offsetY];
+    const x = event.offsetX;
+    const y = event.offsetY;
     moved += Math.abs(x - before[0]) + Math.abs(y - before[1]);
     const other = [...fingers].find(([id]) => id !== event.pointerId);
     act(other ? "zoom" : "pan", () => {
@@ -1069,28 +1410,38 @@ function drag() {
   const up = (event) => {
     fingers.delete(event.pointerId);
     canvas.classList.remove("dragging");
-    if (event.type === "pointerup" && moved < 6) act("select", () => {
-      const item = hit(event.offsetX, event.offsetY);
-      select(item);
-      pause();
-      state.moment = item && item.at === item.until ? item.at : toTime((event.offsetY - TOP + state.scroll) / state.zoom);
-    });
+    if (event.type === "pointerup" && moved < 6)
+      act("select", () => {
+        const item = hit(event.offsetX, event.offsetY);
+        select(item);
+        pause();
+        state.moment =
+          item && item.at === item.until ? item.at : toTime((event.offsetY - TOP + state.scroll) / state.zoom);
+      });
   };
   canvas.addEventListener("pointerup", up);
   canvas.addEventListener("pointercancel", up);
-  canvas.addEventListener("pointerleave", () => { tip.hidden = true; });
+  canvas.addEventListener("pointerleave", () => {
+    tip.hidden = true;
+  });
 }
 
 const spread = (a, b) => Math.max(Math.abs(a - b), 20);
 
 function point(event) {
   const over = hit(event.offsetX, event.offsetY);
-  if (over !== state.over) act("point", () => { state.over = over; });
+  if (over !== state.over)
+    act("point", () => {
+      state.over = over;
+    });
   canvas.classList.toggle("over", state.over !== null);
   tip.hidden = state.over === null;
   if (!state.over) return;
   const [title, pairs, raw] = describe(state.over);
-  const first = pairs.slice(0, 2).map((pair) => pair.join(" ")).join(", ");
+  const first = pairs
+    .slice(0, 2)
+    .map((pair) => pair.join(" "))
+    .join(", ");
   tip.textContent = `${title} — ${first}${raw ? "\n" + raw : ""}`;
   tip.style.left = Math.min(event.offsetX + 14, Math.max(width - 390, 0)) + "px";
   tip.style.top = Math.min(event.offsetY + 16, height - 70) + "px";
@@ -1098,19 +1449,57 @@ function point(event) {
 
 function key(event) {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  if (event.key === "Escape") return act("search", () => { clear(); select(null); canvas.focus(); });
+  if (event.key === "Escape")
+    return act("search", () => {
+      clear();
+      select(null);
+      canvas.focus();
+    });
   if (event.target.matches("input, textarea, select") || (event.key === " " && event.target.matches("button"))) return;
   const page = (height - TOP) * 0.8;
-  const move = (down, right) => ["pan", () => { state.scroll += down; state.shift += right; clampView(); }];
-  const keys = isOverview() ? OVERVIEW_KEYS : {
-    "+": ["zoom", () => zoomBy(1.3)], "=": ["zoom", () => zoomBy(1.3)], "-": ["zoom", () => zoomBy(1 / 1.3)],
-    "0": ["zoom", fit], v: ["pan", toViolation], t: ["filter", toggleEven], o: ["zoom", openOverview],
-    n: ["step", () => step(true)], p: ["step", () => step(false)], " ": ["moment", togglePlayback],
-    c: ["past", () => { if (state.selected) { state.past = pastOf(state.selected); find(); } }],
-    ArrowDown: move(60, 0), ArrowUp: move(-60, 0), ArrowRight: move(0, 60), ArrowLeft: move(0, -60),
-    PageDown: move(page, 0), PageUp: move(-page, 0), Home: move(-1e9, 0), End: move(1e9, 0),
-  };
-  if (event.key === "/") { event.preventDefault(); return byId("search").focus(); }
+  const move = (down, right) => [
+    "pan",
+    () => {
+      state.scroll += down;
+      state.shift += right;
+      clampView();
+    },
+  ];
+  const keys = isOverview()
+    ? OVERVIEW_KEYS
+    : {
+        "+": ["zoom", () => zoomBy(1.3)],
+        "=": ["zoom", () => zoomBy(1.3)],
+        "-": ["zoom", () => zoomBy(1 / 1.3)],
+        0: ["zoom", fit],
+        v: ["pan", toViolation],
+        t: ["filter", toggleEven],
+        o: ["zoom", openOverview],
+        n: ["step", () => step(true)],
+        p: ["step", () => step(false)],
+        " ": ["moment", togglePlayback],
+        c: [
+          "past",
+          () => {
+            if (state.selected) {
+              state.past = pastOf(state.selected);
+              find();
+            }
+          },
+        ],
+        ArrowDown: move(60, 0),
+        ArrowUp: move(-60, 0),
+        ArrowRight: move(0, 60),
+        ArrowLeft: move(0, -60),
+        PageDown: move(page, 0),
+        PageUp: move(-page, 0),
+        Home: move(-1e9, 0),
+        End: move(1e9, 0),
+      };
+  if (event.key === "/") {
+    event.preventDefault();
+    return byId("search").focus();
+  }
   const found = keys[event.key];
   if (!found) return;
   event.preventDefault();
@@ -1132,7 +1521,12 @@ function selfTest() {
   };
   const fitted = [];
   for (const even of [true, false]) {
-    settle("filter", () => keepCentre(() => { everything(true); state.even = even; }));
+    settle("filter", () =>
+      keepCentre(() => {
+        everything(true);
+        state.even = even;
+      }),
+    );
     settle("zoom", fit);
     fitted.push({ ...drawn });
   }
@@ -1143,21 +1537,31 @@ function selfTest() {
   settle("filter", () => keepCentre(() => {}));
   settle("zoom", fit);
   measured.zoom = times("zoom", (n) => zoomBy(n % 2 ? 1.3 : 1 / 1.3, height / 2));
-  measured.filter = times("filter", (n) => keepCentre(() => { state.families.heartbeat = n % 2 === 0; }));
+  measured.filter = times("filter", (n) =>
+    keepCentre(() => {
+      state.families.heartbeat = n % 2 === 0;
+    }),
+  );
   measured.search = times("search", (n) => search(n % 2 ? "accept" : "#3"));
   clear();
-  measured.pan = times("pan", (n) => { state.scroll += n % 2 ? 90 : -90; clampView(); });
-  measured.point = times("point", (n) => { state.over = hit(GUTTER + n * 31, TOP + n * 17); });
+  measured.pan = times("pan", (n) => {
+    state.scroll += n % 2 ? 90 : -90;
+    clampView();
+  });
+  measured.point = times("point", (n) => {
+    state.over = hit(GUTTER + n * 31, TOP + n * 17);
+  });
   everything(false);
   const result = element("pre", "", document.body);
   result.id = "selftest";
   result.textContent = JSON.stringify({ even: fitted[0], linear: fitted[1], measured, events: events.length });
 }
 
-/// Shows a run at a moment, which stays at its place on the screen. Without one, the run opens at the time in the URL
+/// Shows a run at `moment`, which keeps its position on the screen. By default, the run opens at the time in the URL
 /// (#612.5ms), or at its first fault or request. A long run opens on its overview.
 function show(diagram, moment) {
-  const isFirst = !data, share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
+  const isFirst = !data;
+  const share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
   data = diagram;
   [BEGIN, END] = data.shown;
   if (state.lanes.length !== data.lanes.length) state.lanes = data.lanes.map(() => true);
@@ -1180,8 +1584,8 @@ function show(diagram, moment) {
   }
   const named = /^#(\d+\.?\d*)ms$/.exec(location.hash);
   // At time zero no member has started, so there is nothing to see or to break.
-  const first = events.find((item) => item.at > 0 && (item.sort === "operation" || item.it.what === "plan"));
-  moment ??= named ? Number(named[1]) * 1e6 : first?.at ?? BEGIN;
+  const first = events.find((item) => item.at > 0 && (item.sort === "operation" || item.record.what === "plan"));
+  moment ??= named ? Number(named[1]) * 1e6 : (first?.at ?? BEGIN);
   showTime(moment, share);
   goTo(moment);
   if (isFirst && !named && data.opens_on_overview) openOverview();

@@ -1,37 +1,40 @@
-
 // ---- `sim play`. Each action changes the text of the scenario, and the server runs that text from its beginning.
-const UNDO_MAX = 200, TYPING_PAUSE_MS = 500;
+const UNDO_MAX = 200;
+const TYPING_PAUSE_MS = 500;
 const earlier = [];
-let submitted = null, lastPost = 0, typing = 0;
+let submitted = null;
+let lastPost = 0;
+let typing = 0;
 
 function say(text, type = "") {
   Object.assign(byId("status"), { textContent: text, className: type });
-  if (type && text.includes('the line "unsafe"')) element("button", "Do it anyway", byId("status")).onclick = () => {
-    run(withDirective(editor.value, "unsafe"), state.moment, "Added “unsafe”.");
-  };
+  if (type && text.includes('the line "unsafe"'))
+    element("button", "Do it anyway", byId("status")).onclick = () => {
+      run(withDirective(editor.value, "unsafe"), state.moment, "Added “unsafe”.");
+    };
 }
 
-/// Returns the server's answer; null after an error, which it shows, or if the text has changed meanwhile.
+/// Returns the server's response. Returns null after showing an error, or if the text has changed in the meantime.
 async function post(action, doing) {
   const number = ++lastPost;
   say(doing);
   document.body.ariaBusy = "true";
-  const answer = await fetch(action, { method: "POST", body: editor.value })
-    .then(async (response) => response.ok ? response.json() : { error: await response.text() })
+  const reply = await fetch(action, { method: "POST", body: editor.value })
+    .then(async (response) => (response.ok ? response.json() : { error: await response.text() }))
     .catch(() => ({ error: "The server does not answer. Copy the text, and start `sim play` again." }));
   if (number !== lastPost) return null;
   document.body.ariaBusy = "false";
   const isRun = action.startsWith("run");
-  if (isRun) document.body.classList.toggle("outdated", Boolean(answer.error));
-  if (!answer.error) return answer;
-  say((answer.line ? `Line ${answer.line}: ` : "") + answer.error, "error");
+  if (isRun) document.body.classList.toggle("outdated", Boolean(reply.error));
+  if (!reply.error) return reply;
+  say((reply.line ? `Line ${reply.line}: ` : "") + reply.error, "error");
   if (earlier.length && isRun) element("button", "Undo", byId("status")).onclick = undo;
-  if (answer.line) showLines([[answer.line, ": " + answer.error]], "error");
+  if (reply.line) showLines([[reply.line, ": " + reply.error]], "error");
   reveal(byId("lines").querySelector(".error"));
   return null;
 }
 
-/// Runs a text, and shows it at `moment`. Arrows begin at `from`. Returns whether that has worked.
+/// Runs a scenario text, and shows the run at `moment`. Arrows begin at `from`. Returns whether it succeeded.
 async function run(text, moment, done, from = moment !== undefined && data?.verdict.ok ? BEGIN : 0) {
   clearTimeout(typing);
   if (editor.value !== text) editor.value = text;
@@ -58,25 +61,27 @@ function withDirective(text, line, name = line.split(" ")[0]) {
   return old.test(text) ? text.replace(old, () => line) : `${text.trimEnd()}\n${line}\n`;
 }
 
-/// Appends a line, and says what came of it. Returns whether it had an effect.
+/// Appends a line, and reports the result. Returns whether it had an effect.
 async function add(line, moment, text = editor.value) {
   text = `${text.trimEnd()}\n${line}\n`;
-  if (!await run(text, moment, `Added “${line}”.`)) return false;
-  const number = text.split("\n").length - 1, why = data.lines.find((it) => it.number === number)?.no_effect;
+  if (!(await run(text, moment, `Added “${line}”.`))) return false;
+  const number = text.split("\n").length - 1;
+  const reason = data.lines.find((parsedLine) => parsedLine.number === number)?.no_effect;
   reveal(byId("lines").children[number - 1]);
-  if (why) say(`“${line}” has no effect: ${why}.`, "warning");
-  return !why;
+  if (reason) say(`“${line}” has no effect: ${reason}.`, "warning");
+  return !reason;
 }
 
 function addAtMoment(action) {
   pause();
-  // A whole millisecond reads better, and is as good if nothing happens until then.
-  const whole = Math.ceil(state.moment / 1e6) * 1e6, isBetween = (time) => state.moment < time && time <= whole;
+  // Rounds up to a whole millisecond, which is easier to read, if no event happens before that time.
+  const whole = Math.ceil(state.moment / 1e6) * 1e6;
+  const isBetween = (time) => state.moment < time && time <= whole;
   const isQuiet = !events.some((item) => isBetween(item.at) || isBetween(item.until));
   const at = isQuiet ? whole : Math.ceil(state.moment / 1000) * 1000;
   state.moment = at;
-  const text = at < data.plan_ends ? editor.value
-    : editor.value.replace(directive("run"), `run ${Math.ceil(at / 1e9) + 2}s`);
+  const text =
+    at < data.plan_ends ? editor.value : editor.value.replace(directive("run"), `run ${Math.ceil(at / 1e9) + 2}s`);
   add(`at ${isQuiet ? at / 1e6 + "ms" : at / 1000 + "us"} ${action}`, at, text);
 }
 
@@ -86,24 +91,34 @@ function heal() {
 }
 
 function turnOffSync() {
-  const disk = /^[ \t]*(disk[ \t][^#\n]*)/m.exec(editor.value)?.[1].replace(/\ssync=\S*/, "").trimEnd() ?? "disk";
-  run(withDirective(withDirective(editor.value, "unsafe"), disk + " sync=off"), state.moment,
-    "No disk syncs its log in this run. A power cut loses it.");
+  const disk =
+    /^[ \t]*(disk[ \t][^#\n]*)/m
+      .exec(editor.value)?.[1]
+      .replace(/\ssync=\S*/, "")
+      .trimEnd() ?? "disk";
+  run(
+    withDirective(withDirective(editor.value, "unsafe"), disk + " sync=off"),
+    state.moment,
+    "No disk syncs its log in this run. A power cut loses it.",
+  );
 }
 
 const addFault = (fault) => addAtMoment(fault + byId("duration").value);
 
 async function dropMessage({ from, to, kind, index, nth, sent }) {
   const which = `${data.kinds[kind].name}${index === undefined ? "" : " index=" + index} nth=${nth}`;
-  const isDropped = (it) => it.from === from && it.to === to && it.sent === sent && it.ends[0].how === "lost";
-  if (await add(`set drop ${laneName(from)}>${laneName(to)} ${which}`, sent) && !data.messages.some(isDropped)) {
+  const isDropped = (message) =>
+    message.from === from && message.to === to && message.sent === sent && message.ends[0].how === "lost";
+  if ((await add(`set drop ${laneName(from)}>${laneName(to)} ${which}`, sent)) && !data.messages.some(isDropped)) {
     say("The new line drops another message of this kind. Change its nth=, or undo it.", "warning");
   }
 }
 
 function choosePartition() {
-  select({ sort: "partition", it: {}, lanes: [] });
-  const choices = element("div", "", details, "filters"), side = new Set(), names = data.lanes.map((it) => it.name);
+  select({ sort: "partition", record: {}, lanes: [] });
+  const choices = element("div", "", details, "filters");
+  const side = new Set();
+  const names = data.lanes.map((lane) => lane.name);
   for (const name of names) checkbox(choices, name, false, (on) => side[on ? "add" : "delete"](name));
   button("Cut them off", details, "action", () => {
     const rest = names.filter((name) => !side.has(name));
@@ -122,9 +137,11 @@ function setUpActions() {
     action("Restart", "Start from the disk", "ifdown", () => addAtMoment(`restart ${row.id}`));
     action("Wipe", "The disk loses everything", "", () => addAtMoment(`wipe ${row.id}`));
   }
-  const client = byId("client"), chosen = client.value;
+  const client = byId("client");
+  const chosen = client.value;
   client.replaceChildren();
-  for (const { name } of data.lanes.filter((it) => it.client)) element("option", name, client).selected = name === chosen;
+  for (const { name } of data.lanes.filter((lane) => lane.client))
+    element("option", name, client).selected = name === chosen;
   byId("shrink").disabled = data.verdict.ok;
 }
 
@@ -134,19 +151,24 @@ async function shrink() {
   if (!small) return;
   const more = small.is_finished ? "" : " Shrink again to go on.";
   const [before, after] = small.lines;
-  run(small.scenario, undefined,
-    (after < before ? `Shrunk from ${before} to ${after} lines.` : "No line could go.") + more);
+  run(
+    small.scenario,
+    undefined,
+    (after < before ? `Shrunk from ${before} to ${after} lines.` : "No line could go.") + more,
+  );
 }
 
 /// The saved file expects the verdict that the page shows, so that `sim replay` accepts it.
 async function save() {
-  if (editor.value !== data?.scenario && !await run(editor.value, state.moment)) return;
+  if (editor.value !== data?.scenario && !(await run(editor.value, state.moment))) return;
   const expect = data.verdict.ok ? "expect ok" : `expect violation ${data.verdict.oracle}`;
   const text = withDirective(editor.value, expect, "expect[ \\t]+(ok|violation)");
-  if (data.verdict.expected && !await run(text, state.moment)) return;
+  if (data.verdict.expected && !(await run(text, state.moment))) return;
   const saved = await post("save", "Saving…");
-  const warning = data.verdict.ok && !data.is_generated && data.lines.some((it) => it.no_effect)
-    ? ". It will object to lines without effect." : "";
+  const warning =
+    data.verdict.ok && !data.is_generated && data.lines.some((line) => line.no_effect)
+      ? ". It will object to lines without effect."
+      : "";
   if (saved) say(`Saved. The file will ${expect}. To repeat this run: sim replay ${saved.file}${warning}`);
 }
 
@@ -158,8 +180,15 @@ function undo() {
 
 function play() {
   document.body.classList.add("live");
-  const clicks = { undo, shrink, save, partition: choosePartition, heal, nosync: turnOffSync,
-    blackout: () => addFault("crash all power") };
+  const clicks = {
+    undo,
+    shrink,
+    save,
+    partition: choosePartition,
+    heal,
+    nosync: turnOffSync,
+    blackout: () => addFault("crash all power"),
+  };
   for (const [id, click] of Object.entries(clicks)) byId(id).addEventListener("click", click);
   byId("actions").addEventListener("submit", (event) => {
     event.preventDefault();

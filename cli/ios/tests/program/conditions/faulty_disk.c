@@ -34,8 +34,8 @@ ssize_t write(int file, const void *bytes, size_t count) {
     return fails(file) ? -1 : REAL(write)(file, bytes, count);
 }
 
-ssize_t writev(int file, const struct iovec *pieces, int count) {
-    return fails(file) ? -1 : REAL(writev)(file, pieces, count);
+ssize_t writev(int file, const struct iovec *chunks, int count) {
+    return fails(file) ? -1 : REAL(writev)(file, chunks, count);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
