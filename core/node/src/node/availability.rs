@@ -101,10 +101,11 @@ impl Availability {
         }
     }
 
-    /// Records how far the sender's log is committed, if `message` tells. The sender need not be verified yet, because
-    /// the report is only used once the sender is this member's leader.
+    /// Records how far the sender's log is committed, if `message` says so. The message has not been validated, so the
+    /// report may be false. Each heartbeat of the `leader` therefore corrects a [`Self::catch_up_index`] that is too
+    /// high, which would otherwise keep the member unavailable.
     #[inline]
-    pub fn observe(&mut self, from: NodeId, message: &PeerMessage) {
+    pub fn observe(&mut self, from: NodeId, message: &PeerMessage, leader: Option<NodeId>) {
         let prefix = match message {
             PeerMessage::Hello(hello) => &hello.prefix,
             PeerMessage::Heartbeat { prefix, .. } => prefix,
@@ -112,6 +113,9 @@ impl Availability {
         };
         if let Some(reported) = self.reported_commit_indexes.get_mut(usize::from(from.0)) {
             *reported = prefix.index;
+        }
+        if leader == Some(from) {
+            self.catch_up_index = self.catch_up_index.min(prefix.index);
         }
     }
 

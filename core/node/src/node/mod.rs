@@ -715,7 +715,7 @@ impl<S: Service> Node<S> {
         {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
-            self.availability.observe(from, &message);
+            self.availability.observe(from, &message, self.replica.member.leader());
             self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
             self.reply_with_reported_results(out);
         } else {

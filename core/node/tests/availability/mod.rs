@@ -59,3 +59,15 @@ fn restarted_member_catches_up_if_a_new_leader_advertises_no_commit_index_yet() 
     deliver_from_leader(&mut cluster, heartbeat);
     assert_catches_up_first(&mut cluster);
 }
+
+#[test]
+fn false_report_of_a_high_index_does_not_keep_a_restarted_member_unavailable() {
+    let mut cluster = cluster_with_outdated_member();
+    let mut heartbeat = last_message(&cluster, |message| matches!(message, PeerMessage::Heartbeat { .. }));
+    if let PeerMessage::Heartbeat { prefix, .. } = &mut heartbeat {
+        prefix.index = Index(1_000_000);
+    }
+    cluster.start(RESTARTED).unwrap();
+    deliver_from_leader(&mut cluster, heartbeat);
+    assert_catches_up_first(&mut cluster);
+}
