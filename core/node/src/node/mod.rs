@@ -727,7 +727,7 @@ impl<S: Service> Node<S> {
         {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
-            self.availability.observe(from, &message);
+            self.availability.observe(from, &message, self.replica.member.leader());
             let received = self.inbox.receive(from, message);
             self.with_context(out, |replica, context| replica.receive(context, received));
             self.reply_with_reported_results(out);
