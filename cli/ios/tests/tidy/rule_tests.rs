@@ -105,6 +105,7 @@ fn every_rule_fires() {
         (rules::std_in_core, "core/node/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
         (rules::std_in_core, "core/store/src/lib.rs", "//! Store.\n", "`#![no_std]` is missing"),
         (rules::std_in_core, "core/node/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is missing"),
+        (rules::inbox_in_the_replica, "core/node/src/replica/a.rs", "Inbox::new(&recovered);\n", "only the node"),
         (rules::service_in_the_protocol, "core/node/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
         (rules::service_in_the_protocol, "core/node/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
         (

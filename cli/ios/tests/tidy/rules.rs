@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 29] = [
+pub const ALL: [Rule; 30] = [
     headers,
     terse_comments,
     leftovers,
@@ -22,6 +22,7 @@ pub const ALL: [Rule; 29] = [
     vague_names,
     std_in_core,
     service_in_the_protocol,
+    inbox_in_the_replica,
     protocols_in_the_event_loop,
     child_processes,
     linter_files,
@@ -433,4 +434,16 @@ pub fn dependencies(manifest: &toml::Table) -> impl Iterator<Item = (String, &to
     let kinds = ["dependencies", "dev-dependencies", "build-dependencies"].into_iter();
     let tables = kinds.filter_map(|kind| manifest.get(kind)).filter_map(toml::Value::as_table);
     tables.flatten().map(|(name, spec)| (name.clone(), spec))
+}
+
+/// The replica never names `Inbox`. With an inbox, a handler could turn a message that it has built itself into a `Vote`
+/// or a `Chosen`, as `core/node/src/paxos/evidence.rs` explains.
+pub fn inbox_in_the_replica(tree: &Tree) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (path, text) in tree.files_with_suffix(".rs") {
+        if path.starts_with("core/node/src/replica/") && text.contains("Inbox") {
+            problems.push(format!("{path}: only the node may have an `Inbox`"));
+        }
+    }
+    problems
 }

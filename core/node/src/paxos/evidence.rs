@@ -2,7 +2,7 @@
 //!
 //! The functions that count votes or commit batches take these types instead of bare views, indexes and digests. Their
 //! fields are private, so a handler in [`crate::replica`] cannot make one up. A handler that commits a batch which it
-//! has merely proposed, or that counts its own vote before the sync, does not compile.
+//! has merely proposed does not compile. A handler that takes its own vote before the sync has completed panics.
 //!
 //! | type | what it proves | where it comes from | what needs it |
 //! | --- | --- | --- | --- |
@@ -14,8 +14,8 @@
 //! | [`DelegatedProposal`] | the sender has delegated this proposal to this member | a `Delegate` message | [`Paxos::count_as_delegate`] |
 //!
 //! Evidence from a message is taken out of a [`Received`], which only the holder of an [`Inbox`] can create. The node
-//! holds the inbox and never passes it to the replica. So a handler cannot get evidence from a message that it has
-//! built itself.
+//! holds the inbox and never passes it to the replica, and the test `tidy` checks that the replica does not create one.
+//! So a handler cannot get evidence from a message that it has built itself.
 //!
 //! # What the types do not prove
 //! - *That the sender is right.* Evidence from a message proves only that the driver delivered this message from this
@@ -181,8 +181,8 @@ impl DelegatedProposal {
 pub struct Inbox(());
 
 impl Inbox {
-    /// Creates the inbox of a member that is starting. The argument restricts who can do that: the result of opening
-    /// the journal is consumed when the replica is built, so no handler has it.
+    /// Creates the inbox of a member that is starting. The argument prevents a handler from doing that by accident,
+    /// because the result of opening the journal is consumed when the replica is built.
     pub fn new(_starting_from: &Recovered) -> Self {
         Self(())
     }

@@ -50,8 +50,8 @@ impl<R: RoleState> Paxos<R> {
         self.learner.chosen_through.max(self.log.commit_index())
     }
 
-    /// The highest index that is known to be chosen. It only limits how far this member fetches, so safety does not
-    /// depend on it.
+    /// The highest index that is known to be chosen. It only decides how far this member fetches, and when it
+    /// considers itself caught up, so safety does not depend on it.
     pub fn highest_chosen(&self) -> Index {
         self.learner.highest_chosen
     }

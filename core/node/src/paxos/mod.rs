@@ -74,11 +74,12 @@
 //! | `answer_repair`, `resign` | `paxos/proposer.rs` | the same name |
 //! | `enter` | `paxos/mod.rs` | the same name |
 //! | `begin_read` | the environment | a client sends a read |
-//! | `record_read_index`, `confirm_leader_read`, `confirm_lease_read` | `replica/reads/confirmation.rs` | the same name |
+//! | `note_read_index` | `replica/reads/confirmation.rs` | `record_read_index` |
+//! | `confirm_leader_read`, `confirm_lease_read` | `replica/reads/confirmation.rs` | the same name |
 //! | `acknowledge` | `replica/election/heartbeats.rs` | `heartbeat_received` |
 //! | `report_high_water` | `paxos/acceptor.rs` | the same name |
 //! | `raise_high_water`, `confirm_quorum_read` | `replica/reads/quorum_read.rs` | the same name |
-//! | `respond_to_read` | `replica/reads/mod.rs` | `take_confirmed` |
+//! | `answer_read` | `replica/reads/mod.rs` | `take_confirmed` |
 //! | `grant`, `release` | `replica/reads/lease.rs` | the same name |
 //! | `expire_at_leader`, `expire_at_member` | the environment | time passes |
 
