@@ -91,7 +91,7 @@ fn every_rule_fires() {
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/node/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
-    let cases: [(rules::Rule, &str, &str, &str); 55] = [
+    let cases: [(rules::Rule, &str, &str, &str); 56] = [
         (rules::headers, "sim/cli/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/cli/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/cli/src/a.rs", &terse, "a.rs: \"Its id.\""),

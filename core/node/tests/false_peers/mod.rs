@@ -251,3 +251,21 @@ fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeI
         _ => M::Chosen { view, index, digest },
     }
 }
+
+#[test]
+fn largest_commit_index_causes_no_panic_in_a_quorum_read() {
+    let leader = NodeId(0);
+    let follower = NodeId(1);
+    let mut cluster = crate::fixture::formatted::<RamDisk>(3, Options { participant_read: true, ..crate::fixture::options() });
+    cluster.start_all();
+    assert!(cluster.elect(leader));
+    cluster.run_for(Nanos::secs(1));
+    let is_heartbeat = |message: &&PeerMessage| matches!(message, PeerMessage::Heartbeat { .. });
+    let mut message = cluster.observer.messages.iter().rfind(is_heartbeat).unwrap().clone();
+    if let PeerMessage::Heartbeat { commit_index, .. } = &mut message {
+        *commit_index = Index(u64::MAX);
+    }
+    cluster.deliver(Envelope { from: leader, to: follower, message });
+    let read = Body::Read { mode: ReadMode::Participant, payload: encode(&[Operation::get(b"key")]).unwrap() };
+    cluster.step(follower, Input::Client { connection: ConnectionId(1), request: ClientRequest::new(1, read) });
+}

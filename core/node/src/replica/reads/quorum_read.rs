@@ -90,7 +90,7 @@ impl Reads {
             Some(high) => Responses { responders: NodeSet::only(member.id), high },
             None => Responses { responders: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
-        let covers_earlier_epochs = responses.high.next() >= member.paxos.epoch_start();
+        let covers_earlier_epochs = responses.high >= member.paxos.epoch_start().minus(1);
         assert!(covers_earlier_epochs, "after_earlier_epochs: a read sees all entries of earlier epochs");
         let number = self.quorum_reads.send_request(responses, context.now);
         context.send(
