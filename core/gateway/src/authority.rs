@@ -35,10 +35,10 @@ const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 /// The encoded replacement of an invalid authority: a length and a letter.
-const REPLACEMENT: [u8; 2] = [1, b'h'];
+const REPLACEMENT_AUTHORITY: [u8; 2] = [1, b'h'];
 /// The part of HPACK's Huffman code (RFC 7541, appendix B) that host names need. Each row is a run of consecutive
 /// codes: their length in bits, the first code, and the characters that they encode.
-const HUFFMAN: [(u32, u32, &[u8]); 5] = [
+const HUFFMAN_CODES: [(u32, u32, &[u8]); 5] = [
     (5, 0x00, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
     (7, 0x5c, b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz"),
@@ -53,7 +53,7 @@ pub(crate) struct AuthorityFilter {
     passthrough_bytes: usize,
     /// The received part of an incomplete frame.
     frame: BytesMut,
-    /// A `RST_STREAM` frame has arrived since the last [`AuthorityFilter::take_reset`].
+    /// A `RST_STREAM` frame has arrived since the last [`AuthorityFilter::take_reset_flag`].
     has_reset: bool,
     /// Counts the frames for which `h2` visits every stream.
     pub expensive_frames: usize,
@@ -112,7 +112,7 @@ impl AuthorityFilter {
     }
 
     /// Whether a `RST_STREAM` frame has arrived since the last call.
-    pub fn take_reset(&mut self) -> bool {
+    pub fn take_reset_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }
 
@@ -123,27 +123,28 @@ impl AuthorityFilter {
     }
 }
 
-/// Appends a `HEADERS` frame to `out`, with [`REPLACEMENT`] instead of its authority if the authority is invalid.
+/// Appends a `HEADERS` frame to `out`, with [`REPLACEMENT_AUTHORITY`] instead of its authority if the authority is
+/// invalid.
 fn replace_authority(frame: &[u8], out: &mut BytesMut) {
     let value = header_block(frame).and_then(|header_block| find_authority(frame, header_block));
-    let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
+    let Some(value) = value.filter(|value| !is_valid_authority(&frame[value.clone()])) else {
         return out.extend_from_slice(frame);
     };
-    let length = frame.len() - FRAME_HEADER_LENGTH - value.len() + REPLACEMENT.len();
+    let length = frame.len() - FRAME_HEADER_LENGTH - value.len() + REPLACEMENT_AUTHORITY.len();
     out.extend_from_slice(&(length as u32).to_be_bytes()[1..]);
     out.put(&frame[3..value.start]);
-    out.put(&REPLACEMENT[..]);
+    out.put(&REPLACEMENT_AUTHORITY[..]);
     out.put(&frame[value.end..]);
 }
 
 /// Whether `value`, an HPACK string with its length prefix, is an authority that `h2` accepts.
-fn is_valid(value: &[u8]) -> bool {
-    let Some((_, at)) = decode_integer(value, 0, 7) else { return false };
-    let text = if value[0] & 0x80 == 0 { Some(value[at..].to_vec()) } else { huffman_decoded(&value[at..]) };
+fn is_valid_authority(value: &[u8]) -> bool {
+    let Some((_, offset)) = decode_integer(value, 0, 7) else { return false };
+    let text = if value[0] & 0x80 == 0 { Some(value[offset..].to_vec()) } else { huffman_decoded(&value[offset..]) };
     text.is_some_and(|text| Authority::try_from(text).is_ok())
 }
 
-/// Decodes Huffman-coded text. Returns `None` if it has a character that is not in [`HUFFMAN`].
+/// Decodes Huffman-coded text. Returns `None` if it has a character that is not in [`HUFFMAN_CODES`].
 fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut code = 0u32;
@@ -151,13 +152,13 @@ fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
         code = code << 1 | bit;
         length += 1;
-        let mut rows = HUFFMAN.iter().filter(|(bits, ..)| *bits == length);
+        let mut rows = HUFFMAN_CODES.iter().filter(|(bits, ..)| *bits == length);
         if let Some(letter) = rows.find_map(|(_, first, letters)| letters.get(code.checked_sub(*first)? as usize)) {
             text.push(*letter);
             code = 0;
             length = 0;
         } else if length >= 13 {
-            // No code in `HUFFMAN` is longer than 13 bits.
+            // No code in `HUFFMAN_CODES` is longer than 13 bits.
             return None;
         }
     }
@@ -184,10 +185,10 @@ fn header_block(frame: &[u8]) -> Option<Range<usize>> {
 /// The position of the authority's value, including its length prefix. `None` if the value is empty, or if the field is
 /// sent as an index into the table of earlier fields.
 fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usize>> {
-    let mut at = header_block.start;
+    let mut offset = header_block.start;
     let bytes = &frame[..header_block.end];
     loop {
-        let kind = *bytes.get(at)?;
+        let kind = *bytes.get(offset)?;
         // The high bits select the representation: indexed, literal with indexing, table size update, or plain
         // literal. An integer begins in the remaining `bits` bits.
         let bits = match kind {
@@ -197,44 +198,44 @@ fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usiz
             _ => 4,
         };
         let name_index;
-        (name_index, at) = decode_integer(bytes, at, bits)?;
+        (name_index, offset) = decode_integer(bytes, offset, bits)?;
         if matches!(bits, 7 | 5) {
             continue;
         }
         if name_index == 0 {
-            at = end_of_string(bytes, at)?;
+            offset = end_of_string(bytes, offset)?;
         }
-        let end = end_of_string(bytes, at)?;
+        let end = end_of_string(bytes, offset)?;
         if name_index == AUTHORITY_INDEX {
-            return (end > at + 1).then_some(at..end);
+            return (end > offset + 1).then_some(offset..end);
         }
-        at = end;
+        offset = end;
     }
 }
 
 /// Decodes an integer that begins in the low `bits` bits of `bytes[at]`. Returns the integer and the position after it.
-fn decode_integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
+fn decode_integer(bytes: &[u8], mut offset: usize, bits: u32) -> Option<(usize, usize)> {
     let prefix_max = (1 << bits) - 1;
-    let mut number = usize::from(*bytes.get(at)?) & prefix_max;
-    at += 1;
+    let mut number = usize::from(*bytes.get(offset)?) & prefix_max;
+    offset += 1;
     if number < prefix_max {
-        return Some((number, at));
+        return Some((number, offset));
     }
     for shift in [0, 7, 14] {
-        let byte = usize::from(*bytes.get(at)?);
-        at += 1;
+        let byte = usize::from(*bytes.get(offset)?);
+        offset += 1;
         number += (byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some((number, at));
+            return Some((number, offset));
         }
     }
     None
 }
 
 /// The position after the length-prefixed HPACK string that begins at `bytes[at]`. `None` if the string is incomplete.
-fn end_of_string(bytes: &[u8], at: usize) -> Option<usize> {
-    let (length, at) = decode_integer(bytes, at, 7)?;
-    Some(at + length).filter(|end| *end <= bytes.len())
+fn end_of_string(bytes: &[u8], offset: usize) -> Option<usize> {
+    let (length, offset) = decode_integer(bytes, offset, 7)?;
+    Some(offset + length).filter(|end| *end <= bytes.len())
 }
 
 #[cfg(test)]
@@ -265,7 +266,7 @@ mod tests {
         // The fields are a method, a literal name and value, the authority, and one more field.
         let fields = |authority: &[u8]| [&[0x83, 0x40, 1, b'a', 2, b'b', b'c', 0x41][..], authority, &[0x84]].concat();
         let original = fields(b"\x0ahttp://a:1");
-        let replaced = fields(&REPLACEMENT);
+        let replaced = fields(&REPLACEMENT_AUTHORITY);
         let other_frames = [frame(0, 0, &original), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
         for (flags, head, tail) in [
             (0, &b""[..], &b""[..]),
@@ -290,7 +291,7 @@ mod tests {
         }
         let url = b"\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         assert_eq!(huffman_decoded(&url[1..]).unwrap(), b"https://www.example.com");
-        assert!(!is_valid(url) && !is_valid(b"\x82\xff\xff"));
+        assert!(!is_valid_authority(url) && !is_valid_authority(b"\x82\xff\xff"));
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl HttpRules {
         self
     }
 
-    fn contains(&self, authority: &str) -> bool {
+    fn is_own_host(&self, authority: &str) -> bool {
         let name = host_name(authority);
         name == "localhost" || name.parse::<IpAddr>().is_ok() || self.names.contains(&name)
     }
@@ -108,9 +108,9 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     let headers = request.headers();
     let host = host_of(request);
     let is_listed = http_rules.listed_origin(request).is_some();
-    if !is_listed && !http_rules.contains(host) {
-        let reason = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
-                   name is yours, use it in an address of this member in ios.toml";
+    if !is_listed && !http_rules.is_own_host(host) {
+        let reason = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if \
+                   the name is yours, use it in an address of this member in ios.toml";
         return Err(format!("a browser asks for {host:?}, which {reason}"));
     }
     let same_origin = |value: &HeaderValue| value.to_str().is_ok_and(|origin| is_same_origin(origin, host));

@@ -55,7 +55,7 @@ pub struct MethodCounts {
 pub(crate) struct StartedCall {
     /// Index into [`METHODS`]. `None` for an unknown method, so that clients cannot create arbitrary metric series.
     method: Option<usize>,
-    at: Time,
+    started_at: Time,
 }
 
 impl Default for CallCounts {
@@ -91,7 +91,7 @@ impl CallCounts {
         if let Some(method) = method {
             self.methods[method].started += 1;
         }
-        StartedCall { method, at: self.now }
+        StartedCall { method, started_at: self.now }
     }
 
     /// The counts of the call's method, or `None` for an unknown method.
@@ -104,7 +104,7 @@ impl CallCounts {
         let Some(method) = call.method else { return };
         let counts = &mut self.methods[method];
         counts.ended[error.map_or(0, |error| error.code as usize)] += 1;
-        counts.durations.record(self.now.since(call.at));
+        counts.durations.record(self.now.since(call.started_at));
         if error.is_some_and(|error| NO_RESPONSE_ERRORS.contains(&error.kind))
             && WRITE_METHODS.contains(&METHODS[method])
         {

@@ -88,7 +88,7 @@ impl CallError {
     }
 }
 
-fn context() -> Context<'static> {
+fn noop_context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
 
@@ -108,7 +108,7 @@ impl Client {
                 .initial_connection_window_size(connection_window)
                 .handshake(pipe.clone()),
         );
-        let Poll::Ready(Ok((sender, connection))) = handshake.as_mut().poll(&mut context()) else {
+        let Poll::Ready(Ok((sender, connection))) = handshake.as_mut().poll(&mut noop_context()) else {
             unreachable!("the preface does not wait for the server, and fits into the pipe")
         };
         Self { pipe, connection, sender, url: url.to_owned() }
@@ -121,7 +121,7 @@ impl Client {
 
     /// Makes all possible progress without blocking. An error means that the connection is lost.
     pub fn advance(&mut self) -> Result<(), CloseReason> {
-        match Pin::new(&mut self.connection).poll(&mut context()) {
+        match Pin::new(&mut self.connection).poll(&mut noop_context()) {
             Poll::Pending => Ok(()),
             Poll::Ready(Ok(())) => Err("the server has closed the connection".to_owned()),
             Poll::Ready(Err(error)) => Err(error.to_string()),
@@ -135,7 +135,7 @@ impl Client {
 
     /// Starts a call. Returns `None` while the server accepts no more streams.
     pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<ClientCall>, CallError> {
-        match self.sender.poll_ready(&mut context()) {
+        match self.sender.poll_ready(&mut noop_context()) {
             Poll::Pending => return Ok(None),
             Poll::Ready(ready) => ready.map_err(CallError::unavailable)?,
         }
@@ -147,7 +147,7 @@ impl Client {
         let (response, sender) = self.sender.send_request(request, false).map_err(CallError::unavailable)?;
         let head = HeaderMap::new();
         let buffer = BytesMut::new();
-        Ok(Some(ClientCall { sender, response: Some(response), head, body: None, buffer, end: None }))
+        Ok(Some(ClientCall { sender, response: Some(response), response_headers: head, body: None, buffer, end: None }))
     }
 }
 
@@ -156,7 +156,7 @@ pub struct ClientCall {
     pub(crate) sender: SendStream<Bytes>,
     response: Option<ResponseFuture>,
     /// The response headers. In a trailers-only response they carry the status.
-    head: HeaderMap,
+    response_headers: HeaderMap,
     body: Option<RecvStream>,
     /// Received bytes that are not decoded yet.
     pub(crate) buffer: BytesMut,
@@ -220,12 +220,12 @@ impl ClientCall {
 
     /// Takes the next part of the reply: its headers, data, or its end.
     fn receive(&mut self) -> Poll<()> {
-        let context = &mut context();
+        let context = &mut noop_context();
         if let Some(response) = &mut self.response {
             match std::task::ready!(Pin::new(response).poll(context)) {
                 Ok(response) => {
                     let (head, body) = response.into_parts();
-                    self.head = head.headers;
+                    self.response_headers = head.headers;
                     self.body = Some(body);
                 }
                 Err(error) => self.end = Some(Err(CallError::unavailable(error))),
@@ -244,7 +244,7 @@ impl ClientCall {
             None => {
                 let trailers = std::task::ready!(body.poll_trailers(context));
                 self.end = Some(match trailers {
-                    Ok(trailers) => result_from_trailers(trailers.as_ref().unwrap_or(&self.head)),
+                    Ok(trailers) => result_from_trailers(trailers.as_ref().unwrap_or(&self.response_headers)),
                     Err(error) => Err(CallError::unavailable(error)),
                 });
             }

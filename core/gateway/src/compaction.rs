@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 /// How often the size of the history is checked while no etcd client is active.
 const CHECK_INTERVAL: Nanos = Nanos::millis(100);
 /// The revision is sampled this many times within [`Retention::time`].
-const SAMPLES: u64 = 64;
+const SAMPLES_PER_RETENTION: u64 = 64;
 
 /// How much history a member keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +50,7 @@ pub(crate) struct Compactor {
     samples: VecDeque<(Time, Revision)>,
     next_check: Time,
     /// The cause of the compaction in flight. At most one is in flight at a time.
-    proposed: Option<CompactionCause>,
+    in_flight_cause: Option<CompactionCause>,
     /// End of the backoff after a failed compaction, which prevents a tight retry loop.
     retry_at: Time,
     /// The number of successful compactions, indexed by their cause.
@@ -61,7 +61,7 @@ impl Compactor {
     pub fn new(retention: Retention) -> Self {
         let next_check = Time::ZERO;
         let retry_at = Time::ZERO;
-        Self { retention, samples: VecDeque::new(), next_check, proposed: None, retry_at, counts: [0; 2] }
+        Self { retention, samples: VecDeque::new(), next_check, in_flight_cause: None, retry_at, counts: [0; 2] }
     }
 
     pub fn deadline(&self) -> Time {
@@ -76,7 +76,11 @@ impl Compactor {
     pub fn check(&mut self, now: Time, member: &MemberStatus) -> Option<Revision> {
         self.next_check = now + CHECK_INTERVAL;
         let expired = self.sample(now, member.status.revision);
-        if self.proposed.is_some() || now < self.retry_at || member.status.leader.is_none() || member.is_learner() {
+        if self.in_flight_cause.is_some()
+            || now < self.retry_at
+            || member.status.leader.is_none()
+            || member.is_learner()
+        {
             return None;
         }
         let by_age = expired.filter(|_| member.usage.history.used > self.retention.small_bytes);
@@ -85,12 +89,12 @@ impl Compactor {
             [(self.revision_to_fit_budget(member), CompactionCause::Memory), (by_age, CompactionCause::Age)];
         let (revision, cause) = candidates.into_iter().max_by_key(|(revision, _)| *revision)?;
         let revision = revision.filter(|revision| *revision > member.oldest_revision)?;
-        self.proposed = Some(cause);
+        self.in_flight_cause = Some(cause);
         Some(revision)
     }
 
     pub fn finish(&mut self, now: Time, has_compacted: bool) {
-        match self.proposed.take() {
+        match self.in_flight_cause.take() {
             Some(cause) if has_compacted => self.counts[cause as usize] += 1,
             _ => self.retry_at = now + CHECK_INTERVAL,
         }
@@ -99,7 +103,7 @@ impl Compactor {
     /// Records the current revision. Returns the newest revision that is older than the retention time.
     fn sample(&mut self, now: Time, revision: Revision) -> Option<Revision> {
         let time = Some(self.retention.time).filter(|time| *time > Nanos::ZERO)?;
-        if self.samples.back().is_none_or(|(at, _)| now.since(*at).0 > time.0 / SAMPLES) {
+        if self.samples.back().is_none_or(|(at, _)| now.since(*at).0 > time.0 / SAMPLES_PER_RETENTION) {
             self.samples.push_back((now, revision));
         }
         let is_expired = |(at, _): &&(Time, Revision)| now.since(*at) >= time;

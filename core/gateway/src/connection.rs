@@ -24,7 +24,7 @@ pub enum Scope {
     Full,
     /// The connection was opened beyond the connection limit. Requests other than health checks and metrics are
     /// rejected with an overload error.
-    Surplus,
+    OverLimit,
     /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
     Monitoring,
 }
@@ -155,7 +155,7 @@ impl Connection {
         let (body_max, streams_max) = match self.scope {
             Scope::Monitoring => (MONITORING_BODY_MAX, MONITORING_STREAMS_MAX),
             // A JSON body may be 1.5 times as large as a message: base64 alone makes a message a third larger.
-            Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
+            Scope::Full | Scope::OverLimit => (message_max / 2 * 3, STREAMS_MAX),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
             let http_rules = self.http_rules.clone();

@@ -48,13 +48,13 @@ impl Error {
         Self { kind: Kind::Other, code, text: Cow::Owned(text.into()), limit: None }
     }
 
-    pub const fn of_kind(mut self, kind: Kind) -> Self {
+    pub const fn with_kind(mut self, kind: Kind) -> Self {
         self.kind = kind;
         self
     }
 
     /// Tags the error with the limit that caused it. The text is unchanged, because clients match on it.
-    pub const fn at(mut self, limit: Limit) -> Self {
+    pub const fn with_limit(mut self, limit: Limit) -> Self {
         self.limit = Some(limit);
         self
     }
@@ -62,7 +62,7 @@ impl Error {
     /// The error for exceeding a limit that has no equivalent error in etcd. The text names the limit, and the metric
     /// that counts such rejections.
     pub fn limit_exceeded(code: Code, limit: Limit, details: impl std::fmt::Display) -> Self {
-        Self::with_text(code, format!("limit `{}` in `{REJECTIONS_METRIC}`: {details}", limit.name())).at(limit)
+        Self::with_text(code, format!("limit `{}` in `{REJECTIONS_METRIC}`: {details}", limit.name())).with_limit(limit)
     }
 
     pub fn reply_too_long(limit: Limit, bytes_max: usize) -> Self {
@@ -86,7 +86,7 @@ impl Error {
     /// The error for a message with more than `limit` bytes.
     pub fn message_too_long(length: usize, limit: usize) -> Self {
         Self::with_text(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
-            .at(Limit::MaxRequestBytes)
+            .with_limit(Limit::MaxRequestBytes)
     }
 }
 
@@ -97,45 +97,46 @@ pub(crate) const KEY_NOT_FOUND: Error = Error::new(InvalidArgument, "etcdserver:
 pub(crate) const VALUE_PROVIDED: Error = Error::new(InvalidArgument, "etcdserver: value is provided");
 pub(crate) const LEASE_PROVIDED: Error = Error::new(InvalidArgument, "etcdserver: lease is provided");
 pub(crate) const TOO_MANY_OPERATIONS: Error =
-    Error::new(InvalidArgument, "etcdserver: too many operations in txn request").at(Limit::MaxTxnOps);
+    Error::new(InvalidArgument, "etcdserver: too many operations in txn request").with_limit(Limit::MaxTxnOps);
 pub(crate) const DUPLICATE_KEY: Error = Error::new(InvalidArgument, "etcdserver: duplicate key given in txn request");
 pub(crate) const BAD_SORT: Error = Error::new(InvalidArgument, "etcdserver: invalid sort option");
 pub(crate) const REQUEST_TOO_LARGE: Error =
-    Error::new(InvalidArgument, "etcdserver: request is too large").of_kind(Kind::RequestTooLarge);
+    Error::new(InvalidArgument, "etcdserver: request is too large").with_kind(Kind::RequestTooLarge);
 pub(crate) const COMPACTED: Error = Error::new(OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 pub(crate) const FUTURE_REVISION: Error =
     Error::new(OutOfRange, "etcdserver: mvcc: required revision is a future revision");
 pub(crate) const NO_SPACE: Error = Error::new(ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 pub(crate) const CORRUPT: Error = Error::new(Code::DataLoss, "etcdserver: corrupt cluster");
 pub(crate) const LEASE_NOT_FOUND: Error =
-    Error::new(NotFound, "etcdserver: requested lease not found").of_kind(Kind::LeaseNotFound);
+    Error::new(NotFound, "etcdserver: requested lease not found").with_kind(Kind::LeaseNotFound);
 pub(crate) const LEASE_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: lease already exists");
 pub(crate) const TTL_TOO_LARGE: Error = Error::new(OutOfRange, "etcdserver: too large lease TTL");
 pub(crate) const TOO_MANY_REQUESTS: Error =
-    Error::new(ResourceExhausted, "etcdserver: too many requests").of_kind(Kind::TooManyRequests);
+    Error::new(ResourceExhausted, "etcdserver: too many requests").with_kind(Kind::TooManyRequests);
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
-pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::NoResponse);
+pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").with_kind(Kind::NoResponse);
 pub(crate) const CATCHING_UP: Error =
     Error::new(Unavailable, "this member is catching up with the leader; retry at another member")
-        .of_kind(Kind::Rejected);
+        .with_kind(Kind::Rejected);
 // After this error, etcd's Go client repeats the request at its next endpoint, even if the request is a write. So
 // return it only for calls that have had no effect.
 pub(crate) const NO_CONNECTION: Error =
-    Error::new(Unavailable, "there is no connection available").of_kind(Kind::Rejected);
+    Error::new(Unavailable, "there is no connection available").with_kind(Kind::Rejected);
 pub(crate) const LEADER_CHANGED: Error = Error::new(Unavailable, "etcdserver: leader changed");
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");
-pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out").of_kind(Kind::NoResponse);
+pub(crate) const TIMED_OUT: Error =
+    Error::new(Unavailable, "etcdserver: request timed out").with_kind(Kind::NoResponse);
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
 // After either of the next two errors, etcd's Go client logs in again and repeats the request, even if it is a write.
 // So return these errors only for requests that were not executed.
-pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty").of_kind(Kind::Denied);
+pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty").with_kind(Kind::Denied);
 pub(crate) const INVALID_TOKEN: Error =
-    Error::new(Code::Unauthenticated, "etcdserver: invalid auth token").of_kind(Kind::Denied);
+    Error::new(Code::Unauthenticated, "etcdserver: invalid auth token").with_kind(Kind::Denied);
 pub(crate) const PERMISSION_DENIED: Error =
-    Error::new(Code::PermissionDenied, "etcdserver: permission denied").of_kind(Kind::Denied);
+    Error::new(Code::PermissionDenied, "etcdserver: permission denied").with_kind(Kind::Denied);
 pub(crate) const AUTH_FAILED: Error =
     Error::new(InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
 pub(crate) const INVALID_AUTH_MANAGEMENT: Error = Error::new(InvalidArgument, "etcdserver: invalid auth management");
@@ -149,7 +150,7 @@ pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election:
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(Code::Unknown, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
-pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").of_kind(Kind::NoResponse);
+pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").with_kind(Kind::NoResponse);
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
 pub(crate) const UNSUPPORTED_IN_RANGE_STREAM: Error =
     Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
@@ -167,7 +168,7 @@ pub(crate) const TOO_MANY_LEARNERS: Error =
     Error::new(FailedPrecondition, "etcdserver: too many learner members in cluster");
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(crate) const NOT_SUPPORTED_FOR_LEARNER: Error =
-    Error::new(Unavailable, "etcdserver: rpc not supported for learner").of_kind(Kind::Learner);
+    Error::new(Unavailable, "etcdserver: rpc not supported for learner").with_kind(Kind::Learner);
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
 pub(crate) const MISSING_REQUEST: Error = Error::new(Code::Internal, "the call has no request");
 pub(crate) const UNEXPECTED_COMPRESSION: Error =
@@ -189,8 +190,8 @@ impl From<ExecutionError> for Error {
                 Error::with_text(OutOfRange, error.to_string())
             }
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
-            ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
-            ExecutionError::Full(_) => NO_SPACE.at(Limit::MaxStateBytes),
+            ExecutionError::TooLarge => REQUEST_TOO_LARGE.with_limit(Limit::RequestKeys),
+            ExecutionError::Full(_) => NO_SPACE.with_limit(Limit::MaxStateBytes),
             ExecutionError::OverQuota(..) | ExecutionError::TooManyLeases(_) => {
                 Error::limit_exceeded(ResourceExhausted, Limit::User, error)
             }
@@ -242,9 +243,9 @@ impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
         match rejection {
             Rejection::NotLeader { .. } | Rejection::NotReady | Rejection::NoData => NO_LEADER,
-            Rejection::Overloaded { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
-            Rejection::TooLarge { .. } => REQUEST_TOO_LARGE.at(Limit::MaxRequestBytes),
-            Rejection::Full { .. } => NO_SPACE.at(Limit::MaxStateBytes),
+            Rejection::Overloaded { .. } => TOO_MANY_REQUESTS.with_limit(Limit::Overload),
+            Rejection::TooLarge { .. } => REQUEST_TOO_LARGE.with_limit(Limit::MaxRequestBytes),
+            Rejection::Full { .. } => NO_SPACE.with_limit(Limit::MaxStateBytes),
             Rejection::NoStorage | Rejection::Alarm(AlarmKind::NoSpace) => NO_SPACE,
             Rejection::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Rejection::Compacted { .. } => COMPACTED,
@@ -268,7 +269,7 @@ impl From<Rejection> for Error {
 impl From<WhyNotDone> for Error {
     fn from(reason: WhyNotDone) -> Self {
         match reason {
-            WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
+            WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS.with_limit(Limit::Overload),
             WhyNotDone::Refused(rejection) | WhyNotDone::Deadline { last: Some(rejection) } => rejection.into(),
             WhyNotDone::Deadline { last: None } => TIMED_OUT,
             WhyNotDone::OtherCluster(_) | WhyNotDone::Closed => STOPPED,
@@ -281,7 +282,7 @@ impl From<WhyNotDone> for Error {
 pub(crate) fn result_of(outcome: Outcome) -> Result<(Revision, Bytes), Error> {
     match outcome {
         Outcome::Done { revision, reply } => Ok((revision, reply)),
-        Outcome::NotDone { why: reason } => Err(reason.into()),
+        Outcome::NotDone { reason } => Err(reason.into()),
         Outcome::Unknown { .. } => Err(TIMED_OUT),
     }
 }

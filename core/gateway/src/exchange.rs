@@ -119,7 +119,7 @@ impl Exchange {
     /// Starts to serve a complete request.
     pub fn serve(&mut self, stream: u32, request: Request<Bytes>, http_rules: &HttpRules, events: &mut Vec<Event>) {
         self.origin = http_rules.listed_origin(&request).cloned();
-        if let Some(response) = respond_by_rules(&request, http_rules) {
+        if let Some(response) = response_from_http_rules(&request, http_rules) {
             return self.respond(response);
         }
         let Some(method) = json::find(request.uri()) else {
@@ -146,7 +146,7 @@ impl Exchange {
     }
 
     /// Whether the request is a call that has not ended.
-    pub fn has_call(&self) -> bool {
+    pub fn has_active_call(&self) -> bool {
         self.method.is_some() && self.result.is_none()
     }
 
@@ -200,7 +200,7 @@ impl Exchange {
     /// Adds the next part of the call's reply to the response. A short part is rendered at once, so that it does not
     /// wait for the long replies of others.
     pub fn send(&mut self, part: ReplyPart) {
-        if !self.has_call() {
+        if !self.has_active_call() {
             return;
         }
         self.unrendered_bytes += part.len();
@@ -297,7 +297,7 @@ impl Exchange {
 
 /// The response to a request that `rules` forbid, or to the CORS preflight request of a page that they allow. `None`
 /// for any other request.
-fn respond_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
+fn response_from_http_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
     let reject = |status, code, reason: &str| Some(rejection(status, &Error::with_text(code, reason.to_owned())));
     if !rules.admits_host(request) {
         reject(

@@ -13,9 +13,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The target of the log lines that report faults. The first line of each fault begins with its kind and a colon.
 pub const LOG_TARGET: &str = "faults";
 /// Each kind of fault that applies to a call is injected with a probability of one in this number.
-const ODDS: u64 = 6;
+const ONE_FAULT_IN: u64 = 6;
 /// The number of call counters. Each pair of a call's name and key is hashed to one of them.
-const COUNTERS: usize = 1 << 16;
+const CALL_COUNTERS: usize = 1 << 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
@@ -99,21 +99,21 @@ pub(crate) struct Fault {
     pub random_bits: [bool; 2],
 }
 
-pub(crate) struct Decider {
+pub(crate) struct FaultDecider {
     plan: Plan,
     /// For each hash of a call's name and key: the number of such calls so far, and whether the last one got a fault.
     counters: Vec<(u32, bool)>,
     paused_until: [Time; KINDS.len()],
 }
 
-impl Decider {
+impl FaultDecider {
     pub fn new(plan: Plan, member: NodeId) -> Self {
         // Each member has its own seed. Otherwise a client that retries at the next member would get the same fault
         // there.
         let seed = xxh3_64_with_seed(&[member.0], plan.seed);
         Self {
             plan: Plan { seed, ..plan },
-            counters: vec![(0, false); COUNTERS],
+            counters: vec![(0, false); CALL_COUNTERS],
             paused_until: [Time::ZERO; KINDS.len()],
         }
     }
@@ -131,12 +131,12 @@ impl Decider {
         // run.
         let key = if possible_kinds == [Kind::ExpiredLease] { &[] } else { key };
         let call_hash = xxh3_64_with_seed(key, xxh3_64_with_seed(call.as_bytes(), self.plan.seed));
-        let (count, had_fault) = &mut self.counters[call_hash as usize % COUNTERS];
+        let (count, had_fault) = &mut self.counters[call_hash as usize % CALL_COUNTERS];
         *count = count.wrapping_add(1);
         let sample_for = |kind: Kind| xxh3_64_with_seed(&count.to_le_bytes(), call_hash ^ kind as u64);
         let is_ready = |kind: &Kind| self.plan.kinds.contains(kind) && now >= self.paused_until[*kind as usize];
         let mut ready = possible_kinds.iter().copied().filter(is_ready).map(|kind| (kind, sample_for(kind)));
-        let chosen = ready.find(|(_, sample)| sample.is_multiple_of(ODDS)).filter(|_| !*had_fault);
+        let chosen = ready.find(|(_, sample)| sample.is_multiple_of(ONE_FAULT_IN)).filter(|_| !*had_fault);
         *had_fault = chosen.is_some();
         let (kind, sample) = chosen?;
         self.pause(kind, now);
@@ -157,7 +157,7 @@ mod tests {
 
     /// The faults of 1000 puts of `app/a`, which come `interval` apart. Each follows a put of `other`.
     fn faults(plan: &str, interval: Nanos, other: &[u8]) -> Vec<Option<Kind>> {
-        let mut decider = Decider::new(Plan::parse(plan, 0).unwrap(), NodeId(0));
+        let mut decider = FaultDecider::new(Plan::parse(plan, 0).unwrap(), NodeId(0));
         let put = |number: u64| {
             decider.decide(Time::ZERO + interval.times(2 * number), "Put", other, &WRITE_FAULTS);
             decider

@@ -9,7 +9,7 @@ use crate::{
     connection::{Connection, Scope},
     error,
     exchange::rejection_for_unauthenticated,
-    faults::{Decider, Plan},
+    faults::{FaultDecider, Plan},
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
     ids::{CallId, HttpOrigin, HttpRequestId, RequestId, StreamId},
@@ -19,7 +19,7 @@ use crate::{
     rejections::{Limit, Rejections},
     services,
     sessions::StoreRequest,
-    shared_replies::SharedReplies,
+    shared_replies::ReplyBodyCache,
     status::MemberStatus,
     transport::{Event, Protocol, ReplyPart},
     version::Version,
@@ -60,7 +60,7 @@ pub struct HttpRequest {
 }
 
 /// A login or HTTP request that waits until its credentials are verified.
-enum Unverified {
+enum AwaitingAuth {
     Login(ConnectionId),
     Request(Box<HttpRequest>),
     /// A request whose body is still arriving.
@@ -70,7 +70,7 @@ enum Unverified {
     },
 }
 
-impl Unverified {
+impl AwaitingAuth {
     fn stream(&self) -> Option<StreamId> {
         match self {
             Self::Login(_) => None,
@@ -90,7 +90,7 @@ impl Unverified {
 ///
 /// The driver calls [`Gateway::run_iteration`] after passing any input to the gateway, and at [`Gateway::deadline`].
 /// Then the driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
-/// [`Gateway::take_unsent`] returns.
+/// [`Gateway::take_connections_with_output`] returns.
 pub struct Gateway {
     limits: Limits,
     reached_limits: ReachedLimits,
@@ -101,20 +101,20 @@ pub struct Gateway {
     /// The active connections that are unauthenticated. They share a limited work budget in each iteration.
     unauthenticated_connections: FairQueue<(Tenant, ConnectionId)>,
     connections_with_output: BTreeSet<ConnectionId>,
-    /// Connections with messages that wait for [`Protocol::convert`].
+    /// Connections with messages that wait for [`Protocol::convert_messages`].
     connections_to_convert: FairQueue<(Tenant, ConnectionId)>,
     /// The sum of [`Connection::memory`].
     connection_memory: usize,
     closed_connections: Vec<(ConnectionId, String)>,
     calls: Calls,
-    shared_replies: SharedReplies,
+    shared_replies: ReplyBodyCache,
     stream_by_call: BTreeMap<CallId, (StreamId, StartedCall)>,
     call_by_stream: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
-    unverified: BTreeMap<CallId, Unverified>,
+    awaiting_auth: BTreeMap<CallId, AwaitingAuth>,
     logins: Vec<(ConnectionId, Result<Caller, String>)>,
-    released: Vec<(ConnectionId, Traffic)>,
+    released_traffic: Vec<(ConnectionId, Traffic)>,
     /// Requests that have no response yet, whether or not the driver has taken them. The value is the last store
     /// request that was executed for the HTTP request, if any.
     pending_requests: BTreeMap<StreamId, Option<RequestId>>,
@@ -141,11 +141,11 @@ impl Gateway {
             connection_memory: 0,
             closed_connections: Vec::new(),
             calls: Calls::new(scheme, limits, reached_limits, seed),
-            shared_replies: SharedReplies::default(),
+            shared_replies: ReplyBodyCache::default(),
             outcomes: Vec::new(),
-            unverified: BTreeMap::new(),
+            awaiting_auth: BTreeMap::new(),
             logins: Vec::new(),
-            released: Vec::new(),
+            released_traffic: Vec::new(),
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
@@ -269,7 +269,7 @@ impl Gateway {
 
     fn end_auth_check(&mut self, connection: ConnectionId, call: CallId) {
         if self.connections.get_mut(&connection).is_some_and(|state| state.auth_checks.remove(&call)) {
-            // List the connection as having output, because the driver calls `takes_input` again when it sends on a
+            // List the connection as having output, because the driver calls `accepts_input` again when it sends on a
             // connection.
             self.connections_with_output.insert(connection);
         }
@@ -296,7 +296,7 @@ impl Gateway {
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(closed) = self.connections.remove(&connection) {
             self.connection_memory -= closed.memory;
-            for call in closed.auth_checks.into_iter().filter(|call| self.unverified.remove(call).is_some()) {
+            for call in closed.auth_checks.into_iter().filter(|call| self.awaiting_auth.remove(call).is_some()) {
                 self.calls.cancel(call);
             }
             self.cancel_all(connection);
@@ -305,7 +305,7 @@ impl Gateway {
 
     /// Whether a connection accepts more input. A connection whose input buffer is full accepts input again once its
     /// client reads a response. An unauthenticated connection also waits until its credentials are verified.
-    pub fn takes_input(&self, connection: ConnectionId) -> bool {
+    pub fn accepts_input(&self, connection: ConnectionId) -> bool {
         let Some(state) = self.connections.get(&connection) else { return true };
         if state.is_unauthenticated(self.is_auth_enabled()) {
             // `h2` keeps reading while its output is blocked, and queues responses of its own. So stop its input
@@ -315,7 +315,7 @@ impl Gateway {
                 return false;
             }
         }
-        (state.has_had_user || state.auth_checks.is_empty()) && state.protocol().is_none_or(Protocol::takes_input)
+        (state.has_had_user || state.auth_checks.is_empty()) && state.protocol().is_none_or(Protocol::accepts_input)
     }
 
     /// Records that the client has half-closed the connection. The gateway closes it fully after the last response.
@@ -351,8 +351,8 @@ impl Gateway {
 
     /// Whether a connection has received the complete head of a request, or the preface of HTTP/2. This identifies the
     /// client's protocol, not its user.
-    pub fn is_identified(&self, connection: ConnectionId) -> bool {
-        self.protocol(connection).is_some_and(Protocol::is_identified)
+    pub fn has_identified_protocol(&self, connection: ConnectionId) -> bool {
+        self.protocol(connection).is_some_and(Protocol::has_identified_protocol)
     }
 
     /// Whether a connection has a call or request in flight.
@@ -361,7 +361,7 @@ impl Gateway {
     }
 
     /// Whether a connection has a call in flight.
-    pub fn has_call(&self, connection: ConnectionId) -> bool {
+    pub fn has_active_call(&self, connection: ConnectionId) -> bool {
         self.call_by_stream.range(StreamId::all_of(connection)).next().is_some()
     }
 
@@ -407,7 +407,7 @@ impl Gateway {
     }
 
     /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total with
-    /// [`Gateway::shed`], and by closing connections.
+    /// [`Gateway::shed_memory`], and by closing connections.
     pub fn memory(&self) -> usize {
         self.connection_memory + self.calls.memory()
     }
@@ -428,7 +428,7 @@ impl Gateway {
 
     /// Aborts a connection's streams, largest first, until at least `bytes` bytes are freed. Returns the bytes freed.
     /// Does nothing and returns `None` if the streams together hold fewer than `buffered_min` bytes.
-    pub fn shed(&mut self, connection: ConnectionId, bytes: usize, buffered_min: usize) -> Option<usize> {
+    pub fn shed_memory(&mut self, connection: ConnectionId, bytes: usize, buffered_min: usize) -> Option<usize> {
         let mut streams = self.protocol(connection)?.abortable_streams();
         for (number, buffered) in &mut streams {
             let call = self.call_by_stream.get(&StreamId { connection, number: *number });
@@ -450,7 +450,7 @@ impl Gateway {
             protocol.abort(number, error.clone(), &mut events);
             freed += buffered;
         }
-        events.into_iter().for_each(|event| self.handle(connection, event));
+        events.into_iter().for_each(|event| self.handle_event(connection, event));
         self.update_memory(connection);
         self.active_connections.insert(connection);
         Some(freed)
@@ -510,7 +510,7 @@ impl Gateway {
     }
 
     /// Takes the set of connections that have output to send.
-    pub fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
+    pub fn take_connections_with_output(&mut self) -> BTreeSet<ConnectionId> {
         std::mem::take(&mut self.connections_with_output)
     }
 
@@ -527,7 +527,7 @@ impl Gateway {
     }
 
     /// Connections that the gateway has closed, with the reasons.
-    pub fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {
+    pub fn take_closed_connections(&mut self) -> Vec<(ConnectionId, String)> {
         std::mem::take(&mut self.closed_connections)
     }
 
@@ -542,7 +542,7 @@ impl Gateway {
     /// The password is verified once the member has started. `client` is a pair: the connection's current caller, and a
     /// flag that says whether the connection may carry a password.
     pub fn log_in(&mut self, connection: ConnectionId, client: (Caller, bool), credentials: Credentials) {
-        self.identify(Unverified::Login(connection), client, async move |call| call.log_in(&credentials).await);
+        self.identify(AwaitingAuth::Login(connection), client, async move |call| call.log_in(&credentials).await);
     }
 
     /// Takes the results of [`Gateway::log_in`]. A wrong password yields a caller marked as rejected; an error means
@@ -565,7 +565,7 @@ impl Gateway {
     /// Starts an internal call that runs `identify` to verify the credentials of `waiting`.
     fn identify(
         &mut self,
-        waiting: Unverified,
+        waiting: AwaitingAuth,
         client: (Caller, bool),
         identify: impl AsyncFnOnce(&mut Call) -> Result<Caller, error::Error> + 'static,
     ) {
@@ -577,11 +577,11 @@ impl Gateway {
         if let Some(stream) = waiting.stream() {
             self.begin_auth_check(stream.connection, call);
         }
-        self.unverified.insert(call, waiting);
+        self.awaiting_auth.insert(call, waiting);
     }
 
-    fn take_unverified(&mut self, call: CallId) -> Option<Unverified> {
-        let waiting = self.unverified.remove(&call)?;
+    fn take_awaiting_auth(&mut self, call: CallId) -> Option<AwaitingAuth> {
+        let waiting = self.awaiting_auth.remove(&call)?;
         if let Some(stream) = waiting.stream() {
             self.end_auth_check(stream.connection, call);
         }
@@ -593,27 +593,27 @@ impl Gateway {
     fn check_long_body(&mut self, stream: StreamId, credentials: Option<HeaderValue>, is_json: bool) {
         let state = &self.connections[&stream.connection];
         let client = (state.caller.clone(), state.is_confidential);
-        self.identify(Unverified::LongBody { stream, is_json }, client, async move |call| {
+        self.identify(AwaitingAuth::LongBody { stream, is_json }, client, async move |call| {
             call.admit(credentials, AuthRequirement::Store).await.map(|()| call.caller().clone())
         });
     }
 
-    fn finish_identification(&mut self, waiting: Unverified, result: Result<Caller, error::Error>) {
+    fn finish_identification(&mut self, waiting: AwaitingAuth, result: Result<Caller, error::Error>) {
         match (waiting, result) {
-            (Unverified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
-            (Unverified::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
-            (Unverified::LongBody { stream, is_json }, Err(error)) => {
+            (AwaitingAuth::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
+            (AwaitingAuth::LongBody { stream, .. }, Ok(caller)) => self.record_login(stream.connection, caller),
+            (AwaitingAuth::LongBody { stream, is_json }, Err(error)) => {
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
                     protocol.reject_body(stream.number, rejection_for_unauthenticated(&error, is_json));
                 }
             }
-            (Unverified::Request(request), Ok(caller)) => {
+            (AwaitingAuth::Request(request), Ok(caller)) => {
                 if let HttpOrigin::Client(stream) = request.id.0 {
                     self.record_login(stream.connection, caller.clone());
                 }
                 self.requests.push(HttpRequest { caller, ..*request });
             }
-            (Unverified::Request(request), Err(error)) => {
+            (AwaitingAuth::Request(request), Err(error)) => {
                 self.respond_to(request.id, crate::exchange::rejection(error.code.http_status(), &error));
             }
         }
@@ -629,7 +629,7 @@ impl Gateway {
         }
         let caller = request.caller.clone();
         let client = (caller.clone(), self.is_confidential(connection));
-        self.identify(Unverified::Request(Box::new(request)), client, async move |call| {
+        self.identify(AwaitingAuth::Request(Box::new(request)), client, async move |call| {
             call.charge_request(bytes)?;
             match header {
                 Some(header) => call.identify(&header).await,
@@ -642,13 +642,13 @@ impl Gateway {
 
     /// Enables fault injection according to `plan`, for testing client applications. No request can turn it on or off.
     pub fn with_faults(mut self, plan: Option<Plan>, member: NodeId) -> Self {
-        self.calls.injector = plan.map(|plan| Injector::new(Decider::new(plan, member)));
+        self.calls.injector = plan.map(|plan| Injector::new(FaultDecider::new(plan, member)));
         self
     }
 
     /// Whether fault injection is enabled. If so, the driver must pass each request and response of the native protocol
     /// to [`Gateway::intercept`].
-    pub fn intercepts(&self) -> bool {
+    pub fn injects_faults(&self) -> bool {
         self.calls.injector.is_some()
     }
 
@@ -659,8 +659,8 @@ impl Gateway {
 
     /// Takes the traffic that faults had held back, and released in the last iteration. Its connections may be closed
     /// by now.
-    pub fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
-        std::mem::take(&mut self.released)
+    pub fn take_released_traffic(&mut self) -> Vec<(ConnectionId, Traffic)> {
+        std::mem::take(&mut self.released_traffic)
     }
 
     // ---- The cluster.
@@ -686,13 +686,13 @@ impl Gateway {
     }
 
     /// Handles a response from the node on a local connection.
-    pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
-        self.calls.node_responded(now, connection, response);
+    pub fn on_node_response(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
+        self.calls.on_node_response(now, connection, response);
     }
 
     /// The node has closed a local connection.
-    pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
-        self.calls.node_closed(now, connection);
+    pub fn on_node_close(&mut self, now: Time, connection: ConnectionId) {
+        self.calls.on_node_close(now, connection);
     }
 
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
@@ -716,7 +716,7 @@ impl Gateway {
         let mut unauthenticated_budget = self.limits.work_per_turn as Work;
         let is_auth_enabled = self.is_auth_enabled();
         loop {
-            self.convert(&mut conversion_budget);
+            self.convert_messages(&mut conversion_budget);
             self.calls.run(&mut call_budget);
             self.deliver_outputs();
             let active_connections = std::mem::take(&mut self.active_connections);
@@ -765,15 +765,15 @@ impl Gateway {
 
     /// Decompresses gzip messages and renders JSON until `budget` is used up. A fair queue alternates between the
     /// tenants.
-    fn convert(&mut self, budget: &mut Work) {
+    fn convert_messages(&mut self, budget: &mut Work) {
         let slice = self.limits.work_per_turn.div_ceil(8) as Work;
         while let Some((tenant, id)) = self.connections_to_convert.pop_front_if(|_| *budget > 0) {
             let Some(state) = self.connections.get_mut(&id) else { continue };
             state.waits_for_conversion = false;
             let Some(protocol) = state.protocol_mut() else { continue };
             let mut events = Vec::new();
-            let work = protocol.convert(slice, &mut events) + protocol.polling_work();
-            events.into_iter().for_each(|event| self.handle(id, event));
+            let work = protocol.convert_messages(slice, &mut events) + protocol.polling_work();
+            events.into_iter().for_each(|event| self.handle_event(id, event));
             self.active_connections.insert(id);
             self.queue_conversion(id);
             self.connections_to_convert.charge(tenant, work::as_bytes(work));
@@ -837,7 +837,7 @@ impl Gateway {
         self.connections_with_output.insert(id);
         let event_count = events.len();
         for event in events {
-            self.handle(id, event);
+            self.handle_event(id, event);
         }
         if let Err(reason) = result {
             self.close(id, reason);
@@ -861,7 +861,7 @@ impl Gateway {
 
     fn cancel(&mut self, stream: StreamId) {
         if let Some(call) = self.call_by_stream.get(&stream).copied() {
-            self.detach(call, Some(&error::CANCELLED));
+            self.detach_call(call, Some(&error::CANCELLED));
             self.calls.cancel(call);
         } else if let Some(request) = self.pending_requests.remove(&stream) {
             request.into_iter().for_each(|request| self.calls.abandon_write(request));
@@ -879,7 +879,7 @@ impl Gateway {
         }
     }
 
-    fn handle(&mut self, connection: ConnectionId, event: Event) {
+    fn handle_event(&mut self, connection: ConnectionId, event: Event) {
         let stream_id = |number| StreamId { connection, number };
         match event {
             Event::Open { stream, path, user_agent, credentials, options, undecoded } => {
@@ -953,9 +953,9 @@ impl Gateway {
         } else if self.reached_limits.record("calls_max", !self.calls.has_capacity(&caller))
             || !self.has_capacity_for_unauthenticated(stream.connection, &caller, path)
         {
-            error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
-        } else if scope == Scope::Surplus && !is_probe() {
-            error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
+            error::TOO_MANY_REQUESTS.with_limit(Limit::CallsMax)
+        } else if scope == Scope::OverLimit && !is_probe() {
+            error::TOO_MANY_REQUESTS.with_limit(Limit::ClientsMax)
         } else if options.needs_leader && options.go_client.is_some() && self.calls.awaits_first_leader() {
             // The Go client ends a watch permanently after the error `no leader`. etcd never sends that error in this
             // state, because it accepts no connections until it has had a leader. So make the client retry elsewhere.
@@ -963,7 +963,7 @@ impl Gateway {
             let call = self.calls.start((caller, false), options, reject);
             self.allow_decompression(stream, false);
             self.begin_auth_check(stream.connection, call);
-            return self.attach(call, stream, started);
+            return self.attach_call(call, stream, started);
         } else if !self.calls.has_member_started() || (options.needs_leader && !self.calls.has_leader()) {
             options.rejection(error::NO_LEADER)
         } else if let Some((requirement, serve)) = services::find(path) {
@@ -996,7 +996,7 @@ impl Gateway {
                 self.allow_decompression(stream, false);
                 self.begin_auth_check(stream.connection, call);
             }
-            return self.attach(call, stream, started);
+            return self.attach_call(call, stream, started);
         } else {
             error::UNKNOWN_METHOD
         };
@@ -1014,7 +1014,7 @@ impl Gateway {
         }
         !self.is_auth_enabled()
             || caller.borrowed().user().is_some()
-            || self.calls.count_of(caller) < CALLS_PER_ADDRESS_MAX
+            || self.calls.call_count_of(caller) < CALLS_PER_ADDRESS_MAX
             || services::find(path).is_some_and(|(requirement, _)| requirement != AuthRequirement::Nothing)
     }
 
@@ -1048,14 +1048,14 @@ impl Gateway {
                     }
                 }
                 CallOutput::End(call, result) => {
-                    if let Some(stream) = self.detach(call, result.as_ref().err()) {
+                    if let Some(stream) = self.detach_call(call, result.as_ref().err()) {
                         self.finish(stream, result);
-                    } else if let Some((waiting, error)) = self.take_unverified(call).zip(result.err()) {
+                    } else if let Some((waiting, error)) = self.take_awaiting_auth(call).zip(result.err()) {
                         self.finish_identification(waiting, Err(error));
                     }
                 }
                 CallOutput::Identified(call, caller) => {
-                    if let Some(waiting) = self.take_unverified(call) {
+                    if let Some(waiting) = self.take_awaiting_auth(call) {
                         self.finish_identification(waiting, Ok(caller));
                     } else if let Some((stream, _)) = self.stream_by_call.get(&call).copied() {
                         self.record_login(stream.connection, caller);
@@ -1074,23 +1074,23 @@ impl Gateway {
                 }
                 CallOutput::Executed(id, outcome) => self.outcomes.push((id, outcome)),
                 CallOutput::Break(call) => {
-                    if let Some(stream) = self.detach(call, Some(&error::CANCELLED)) {
+                    if let Some(stream) = self.detach_call(call, Some(&error::CANCELLED)) {
                         self.close(stream.connection, "a fault breaks it".to_owned());
                     }
                 }
-                CallOutput::Release(connection, traffic) => self.released.push((connection, traffic)),
+                CallOutput::Release(connection, traffic) => self.released_traffic.push((connection, traffic)),
             }
         }
     }
 
-    fn attach(&mut self, call: CallId, stream: StreamId, started: StartedCall) {
+    fn attach_call(&mut self, call: CallId, stream: StreamId, started: StartedCall) {
         self.stream_by_call.insert(call, (stream, started));
         self.call_by_stream.insert(stream, call);
         *self.in_flight_counts.entry(stream.connection).or_default() += 1;
     }
 
     /// Detaches a call from its stream, and counts it as ended.
-    fn detach(&mut self, call: CallId, error: Option<&error::Error>) -> Option<StreamId> {
+    fn detach_call(&mut self, call: CallId, error: Option<&error::Error>) -> Option<StreamId> {
         let (stream, started) = self.stream_by_call.remove(&call)?;
         self.call_counts.end(started, error);
         self.call_by_stream.remove(&stream);

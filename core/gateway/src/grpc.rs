@@ -72,7 +72,7 @@ impl CallOptions {
         if self.go_client.is_some() && !wants_cause {
             error::NO_CONNECTION
         } else {
-            cause.of_kind(error::Kind::Rejected)
+            cause.with_kind(error::Kind::Rejected)
         }
     }
 }
@@ -133,7 +133,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
         match status {
             _ if length > limit => {
                 let text = format!("grpc: received message after decompression larger than max {limit}");
-                return Err(Error::with_text(Code::ResourceExhausted, text).at(Limit::MaxRequestBytes));
+                return Err(Error::with_text(Code::ResourceExhausted, text).with_limit(Limit::MaxRequestBytes));
             }
             TINFLStatus::Done => break,
             TINFLStatus::HasMoreOutput => plain.resize((2 * length + 256).min(limit + 1), 0),

@@ -8,7 +8,7 @@ use crate::{
     error::{self, Error},
     exchange::{Exchange, PartialBody, head_bytes, rejection},
     limits::pop_and_shrink,
-    shared_replies::SharedReplies,
+    shared_replies::ReplyBodyCache,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
 };
 use bytes::Bytes;
@@ -253,7 +253,7 @@ impl Protocol for Http1Connection {
         }
     }
 
-    fn is_identified(&self) -> bool {
+    fn has_identified_protocol(&self) -> bool {
         self.current.borrow().number > 0
     }
 
@@ -273,7 +273,7 @@ impl Protocol for Http1Connection {
         }
     }
 
-    fn send(&mut self, stream: u32, part: ReplyPart, _: &mut SharedReplies) {
+    fn send(&mut self, stream: u32, part: ReplyPart, _: &mut ReplyBodyCache) {
         if let Some(mut exchange) = self.exchange(stream) {
             exchange.send(part);
         }
@@ -302,7 +302,7 @@ impl Protocol for Http1Connection {
         self.current.borrow().exchange.needs_rendering()
     }
 
-    fn convert(&mut self, budget: Work, _: &mut Vec<Event>) -> Work {
+    fn convert_messages(&mut self, budget: Work, _: &mut Vec<Event>) -> Work {
         self.current.borrow_mut().exchange.render(budget)
     }
 
@@ -335,7 +335,7 @@ impl Protocol for Http1Connection {
                 break;
             }
         }
-        if self.pipe.has_ended() && self.current.borrow().exchange.has_call() {
+        if self.pipe.has_ended() && self.current.borrow().exchange.has_active_call() {
             // End the call now. Otherwise a watch or lock request of a client that has disconnected would wait forever.
             self.is_closed = true;
             return Err("closed by the client".to_owned());

@@ -57,12 +57,14 @@ static METHODS: LazyLock<BTreeMap<String, Method>> = LazyLock::new(|| {
     let services: Vec<_> = pool.services().collect();
     let methods = services.iter().flat_map(|service| service.methods());
     methods
-        .flat_map(|method| paths(&pool, &method).into_iter().map(move |path| (path, Method::from_descriptor(&method))))
+        .flat_map(|method| {
+            http_paths(&pool, &method).into_iter().map(move |path| (path, Method::from_descriptor(&method)))
+        })
         .collect()
 });
 
 /// The paths of a method in its `google.api.http` rule. Every path takes a POST whose body is a message.
-fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
+fn http_paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     let extension = pool.get_extension_by_name("google.api.http").expect("the definitions include this extension");
     let options = method.options();
     let rule = options.get_extension(&extension);
@@ -118,7 +120,9 @@ impl Method {
     /// Begins the JSON of a reply that arrives in parts. `length` is the size of the whole reply in protobuf.
     pub fn begin(&self, length: usize, text: &mut Vec<u8>) -> Encoder {
         text.push(b'{');
-        Encoder { open: vec![OpenMessage { descriptor: self.reply.clone(), bytes_left: length, last_field: None }] }
+        Encoder {
+            open_messages: vec![OpenMessage { descriptor: self.reply.clone(), bytes_left: length, last_field: None }],
+        }
     }
 }
 
@@ -133,14 +137,14 @@ fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
 
 /// The work of rendering one chunk. A chunk that is longer than [`CHUNK_BYTES_MAX`] is a single key or value.
 pub(crate) fn rendering_work(bytes: usize) -> Work {
-    FIELD_WORK * (2 + bytes.min(CHUNK_BYTES_MAX) as Work / 32) + 3 * work::copying(bytes)
+    FIELD_WORK * (2 + bytes.min(CHUNK_BYTES_MAX) as Work / 32) + 3 * work::cost_of_copying(bytes)
 }
 
 /// Translates a message to JSON [part by part](crate::transport::ReplyPart).
 #[derive(Default)]
 pub(crate) struct Encoder {
     /// The messages that have begun and not ended, outermost first.
-    open: Vec<OpenMessage>,
+    open_messages: Vec<OpenMessage>,
 }
 
 struct OpenMessage {
@@ -151,7 +155,7 @@ struct OpenMessage {
 
 impl Encoder {
     pub fn is_complete(&self) -> bool {
-        self.open.is_empty()
+        self.open_messages.is_empty()
     }
 
     /// Appends the JSON of `part` to `text`, and consumes `part` as far as `budget` allows. Returns the work that was
@@ -159,11 +163,11 @@ impl Encoder {
     pub fn encode(&mut self, part: &mut Bytes, text: &mut Vec<u8>, budget: Work) -> Work {
         let mut object = Vec::new();
         let mut work = 0;
-        while let Some(message) = self.open.last_mut() {
+        while let Some(message) = self.open_messages.last_mut() {
             if message.bytes_left == 0 {
                 message.end_field(text);
                 text.push(b'}');
-                self.open.pop();
+                self.open_messages.pop();
                 continue;
             }
             if part.is_empty() || work >= budget {
@@ -182,7 +186,7 @@ impl Encoder {
                 part.advance(prefix);
                 text.push(b'{');
                 let descriptor = field.kind().as_message().expect("only a message is split").clone();
-                self.open.push(OpenMessage { descriptor, bytes_left: length, last_field: None });
+                self.open_messages.push(OpenMessage { descriptor, bytes_left: length, last_field: None });
             } else {
                 // Encode an object with only this field, and then extract the value from it.
                 object.clear();

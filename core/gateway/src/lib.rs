@@ -16,7 +16,7 @@
 //! let mut inputs: Vec<Input> = Vec::new();
 //! gateway.take_inputs(&mut inputs); // for `Node::step`, which eventually produces the responses
 //! for (connection, response) in responses {
-//!     gateway.node_responded(now, connection, response);
+//!     gateway.on_node_response(now, connection, response);
 //! }
 //! gateway.run_iteration(now, status);
 //! let reply = gateway.take_output(client); // for the client's socket

@@ -11,13 +11,13 @@ const CACHE_CAPACITY: usize = 64;
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
-pub(crate) struct SharedEvents {
+pub(crate) struct EncodedEventCache {
     /// The event payloads that the node sent recently, each with its encoding for etcd clients, oldest first.
     cache: VecDeque<(Bytes, Bytes)>,
     bytes: usize,
 }
 
-impl SharedEvents {
+impl EncodedEventCache {
     pub fn get_or_encode(&mut self, payload: &Bytes, encode: impl FnOnce(&Bytes) -> Bytes) -> Bytes {
         // A linear search is cheap: payloads begin with a revision and a key, so mismatches are found early.
         if let Some((_, encoded)) = self.cache.iter().rev().find(|(cached, _)| cached == payload) {
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn equal_events_are_encoded_once_in_a_bounded_cache() {
         for (length, capacity) in [(1, CACHE_CAPACITY), (CACHE_BYTES_MAX / 8, 4), (CACHE_BYTES_MAX, 1)] {
-            let mut shared = SharedEvents::default();
+            let mut shared = EncodedEventCache::default();
             for byte in 0..=capacity as u8 {
                 let encoded = shared.get_or_encode(&vec![byte; length].into(), Bytes::clone);
                 let again = shared.get_or_encode(&vec![byte; length].into(), |_| panic!("a cache miss"));

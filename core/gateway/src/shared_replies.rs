@@ -25,7 +25,7 @@ const HEADER_TAG: u8 = 0x0a;
 
 /// The bodies of recent long replies, oldest first. Each body is freed as soon as no connection needs it.
 #[derive(Default)]
-pub(crate) struct SharedReplies(VecDeque<Weak<Bytes>>);
+pub(crate) struct ReplyBodyCache(VecDeque<Weak<Bytes>>);
 
 struct Body(Arc<Bytes>);
 
@@ -35,7 +35,7 @@ impl AsRef<[u8]> for Body {
     }
 }
 
-impl SharedReplies {
+impl ReplyBodyCache {
     /// Splits a message into its header and its body. The body may share its memory with other replies. If the message
     /// is too short to be shared, or has no short header, the first part is empty and the second is the whole message.
     pub fn split(&mut self, mut message: Bytes) -> (Vec<u8>, Bytes) {
@@ -80,7 +80,7 @@ mod tests {
     use prost::Message;
 
     /// Splits a reply whose value ends with the byte `last`, checks that nothing is lost, and returns the body.
-    fn split_body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
+    fn split_body(shared: &mut ReplyBodyCache, revision: i64, last: u8) -> Bytes {
         let value = [&[b'v'; SHARED_BYTES_MIN][..], &[last]].concat().into();
         let header = Some(ResponseHeader { revision, ..Default::default() });
         let kvs = vec![KeyValue { value, ..Default::default() }];
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn only_replies_with_equal_bodies_share_their_memory() {
-        let shared = &mut SharedReplies::default();
+        let shared = &mut ReplyBodyCache::default();
         let first = split_body(shared, 1, 0);
         assert_eq!(split_body(shared, 1 << 40, 0).as_ptr(), first.as_ptr());
         assert_ne!(split_body(shared, 1, 1).as_ptr(), first.as_ptr());
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_keeps_no_reply_alive() {
-        let shared = &mut SharedReplies::default();
+        let shared = &mut ReplyBodyCache::default();
         let unsent: Vec<_> = (0..2 * CACHE_CAPACITY as u8).map(|last| split_body(shared, 1, last)).collect();
         assert_eq!(shared.0.len(), CACHE_CAPACITY);
         drop(unsent);

@@ -4,7 +4,7 @@
 //! replies are queued, or the socket accepts data, [`Protocol::advance`] polls the library until it makes no more
 //! progress.
 
-use crate::{error::Error, grpc::CallOptions, rejections::Limit, shared_replies::SharedReplies};
+use crate::{error::Error, grpc::CallOptions, rejections::Limit, shared_replies::ReplyBodyCache};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -119,7 +119,7 @@ pub(crate) trait Protocol {
 
     /// Whether the connection accepts more input. A full connection accepts input again once the client reads a
     /// response.
-    fn takes_input(&self) -> bool {
+    fn accepts_input(&self) -> bool {
         self.pipe().unread_bytes() < INPUT_MAX
     }
 
@@ -138,7 +138,7 @@ pub(crate) trait Protocol {
 
     /// Whether the client has shown that it speaks this protocol, by sending the headers of a request. In HTTP/2 the
     /// connection preface is enough, because a gRPC channel may stay idle after it connects.
-    fn is_identified(&self) -> bool;
+    fn has_identified_protocol(&self) -> bool;
 
     /// Bytes held for this connection, without [`Pipe::unsent_bytes`].
     fn buffered_bytes(&self) -> usize;
@@ -166,7 +166,7 @@ pub(crate) trait Protocol {
     }
 
     /// Queues the next part of a reply.
-    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies);
+    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut ReplyBodyCache);
 
     /// Ends a call, after the messages that are queued.
     fn finish(&mut self, stream: u32, result: Result<(), Error>);
@@ -178,7 +178,7 @@ pub(crate) trait Protocol {
     /// on a request that is already being served.
     fn reject_body(&mut self, stream: u32, response: Response<Bytes>);
 
-    /// Whether messages wait for [`Protocol::convert`].
+    /// Whether messages wait for [`Protocol::convert_messages`].
     fn needs_conversion(&self) -> bool;
 
     /// Suspends or resumes the decompression of a call's messages. Returns whether one can be decompressed now.
@@ -187,7 +187,7 @@ pub(crate) trait Protocol {
     }
 
     /// Decompresses requests and renders replies as JSON, until `budget` is used up. Returns the work that was done.
-    fn convert(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
+    fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work;
 
     /// The work of a [`Protocol::advance`] that finds nothing to do.
     fn polling_work(&self) -> Work {

@@ -36,9 +36,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// messages to peers all share it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
-pub struct Batch(Arc<Content>);
+pub struct Batch(Arc<BatchContent>);
 
-struct Content {
+struct BatchContent {
     digest: Digest,
     bytes: Bytes,
 }
@@ -55,15 +55,22 @@ pub struct Timestamp {
     pub base_index: Index,
     /// The median of the voters' wall clocks, which may still be wrong. It is [`UnixTime::UNKNOWN`] if the service does
     /// not use the time of day.
-    pub time_of_day: UnixTime,
-    /// Whether `time_of_day` may have jumped since the previous batch. Encoded as the highest bit of `time_of_day`.
-    pub has_stepped: bool,
+    pub wall_clock_time: UnixTime,
+    /// Whether `wall_clock_time` may have jumped since the previous batch. Encoded as the highest bit of
+    /// `wall_clock_time`.
+    pub has_clock_stepped: bool,
 }
 
 impl Timestamp {
     /// A timestamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
-        Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN, has_stepped: false }
+        Self {
+            time,
+            view: View::ZERO,
+            base_index: Index(u64::MAX),
+            wall_clock_time: UnixTime::UNKNOWN,
+            has_clock_stepped: false,
+        }
     }
 }
 
@@ -107,14 +114,14 @@ const KEEP_ALIVE: u8 = 2;
 const CLOSE: u8 = 3;
 const CALLER: u8 = 4;
 
-/// Offsets of `view`, `base_index` and `time_of_day` in a client batch.
+/// Offsets of `view`, `base_index` and `wall_clock_time` in a client batch.
 const VIEW_OFFSET: usize = 1 + 8 + 4;
 const BASE_INDEX_OFFSET: usize = VIEW_OFFSET + 9;
-const TIME_OF_DAY_OFFSET: usize = BASE_INDEX_OFFSET + 8;
+const WALL_CLOCK_TIME_OFFSET: usize = BASE_INDEX_OFFSET + 8;
 /// Bytes of a client batch before its first command.
-const HEADER_LEN: usize = TIME_OF_DAY_OFFSET + 8;
-/// The bit of the encoded time of day that holds [`Timestamp::has_stepped`].
-const STEPPED: u64 = 1 << 63;
+const HEADER_LEN: usize = WALL_CLOCK_TIME_OFFSET + 8;
+/// The bit of the encoded time of day that holds [`Timestamp::has_clock_stepped`].
+const CLOCK_STEPPED_BIT: u64 = 1 << 63;
 /// Bytes of an encoded request without its payload: tag, session, sequence, `acked` and payload length.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
@@ -163,25 +170,25 @@ impl<P> Command<P> {
 impl Batch {
     /// The no-op. It fills a gap in the log: an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
-        Self::from_checked(Bytes::from_static(&[NOOP]))
+        Self::from_validated_bytes(Bytes::from_static(&[NOOP]))
     }
 
     /// The entry that ends an epoch, and carries the configuration of the next one.
     pub fn change(change: &Change) -> Self {
         // The feature level comes first, because a higher feature level may encode the rest differently.
         let head = Vec::from([CHANGE, u8::try_from(change.level).expect("a level fits in one byte")]);
-        Self::from_checked(postcard::to_extend(change, head).expect("a configuration encodes").into())
+        Self::from_validated_bytes(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
 
     /// The entry that starts a restored cluster. `unix_ns` is the leader's time of day.
     pub fn start(unix_ns: u64) -> Self {
-        Self::from_checked([&[START][..], &unix_ns.to_le_bytes()].concat().into())
+        Self::from_validated_bytes([&[START][..], &unix_ns.to_le_bytes()].concat().into())
     }
 
     /// A tick that also sets the [capacities](crate::configuration::capacity) of the voters.
     pub fn capacities(timestamp: Timestamp, capacities: &Capacities) -> Self {
         let tick = BatchBuilder::default().finish(timestamp);
-        Self::from_checked([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())
+        Self::from_validated_bytes([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())
     }
 
     /// The capacities that the batch sets; `None` for other batches.
@@ -217,12 +224,12 @@ impl Batch {
 
     /// Checks that `bytes` are exactly one batch. All batches from peers and disks go through here.
     pub fn decode(bytes: Bytes) -> Result<Self, BatchError> {
-        if is_batch(&bytes) { Ok(Self::from_checked(bytes)) } else { Err(BatchError) }
+        if is_valid_batch(&bytes) { Ok(Self::from_validated_bytes(bytes)) } else { Err(BatchError) }
     }
 
     /// Whether `bytes` are exactly the batch with this digest.
     pub fn matches_digest(bytes: &[u8], digest: Digest) -> bool {
-        is_batch(bytes) && digest_of(bytes) == digest
+        is_valid_batch(bytes) && digest_of(bytes) == digest
     }
 
     /// Whether the bytes in memory still match the digest.
@@ -234,11 +241,11 @@ impl Batch {
     pub(crate) fn with_flipped_bit(&self) -> Self {
         let mut bytes = self.bytes().to_vec();
         *bytes.last_mut().expect("no batch is empty") ^= 1;
-        Self(Arc::new(Content { digest: self.digest(), bytes: bytes.into() }))
+        Self(Arc::new(BatchContent { digest: self.digest(), bytes: bytes.into() }))
     }
 
-    fn from_checked(bytes: Bytes) -> Self {
-        Self(Arc::new(Content { digest: digest_of(&bytes), bytes }))
+    fn from_validated_bytes(bytes: Bytes) -> Self {
+        Self(Arc::new(BatchContent { digest: digest_of(&bytes), bytes }))
     }
 
     /// The hash that identifies the batch.
@@ -267,15 +274,15 @@ impl Batch {
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
             _ => {
-                let time_of_day = UnixTime(u64_at(TIME_OF_DAY_OFFSET) & !STEPPED);
-                let has_stepped = u64_at(TIME_OF_DAY_OFFSET) & STEPPED != 0;
+                let wall_clock_time = UnixTime(u64_at(WALL_CLOCK_TIME_OFFSET) & !CLOCK_STEPPED_BIT);
+                let has_clock_stepped = u64_at(WALL_CLOCK_TIME_OFFSET) & CLOCK_STEPPED_BIT != 0;
                 let view = View { round: u64_at(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
                 Some(Timestamp {
                     time: Time(u64_at(1)),
                     view,
                     base_index: Index(u64_at(BASE_INDEX_OFFSET)),
-                    time_of_day,
-                    has_stepped,
+                    wall_clock_time,
+                    has_clock_stepped,
                 })
             }
         }
@@ -298,9 +305,9 @@ impl Batch {
 
     /// The commands in order, each with its caller.
     pub fn commands_with_callers(&self) -> impl Iterator<Item = (CallerRef<'_>, Command<&[u8]>)> {
-        let mut reader = Reader::new(self.bytes());
+        let mut reader = CommandReader::new(self.bytes());
         (0..self.len()).map(move |_| {
-            let command = reader.command().expect("checked by decode");
+            let command = reader.read_command().expect("checked by decode");
             (reader.caller, command)
         })
     }
@@ -454,10 +461,11 @@ impl BatchBuilder {
         self.bytes[9..VIEW_OFFSET].copy_from_slice(&self.count.to_le_bytes());
         self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&timestamp.view.round.to_le_bytes());
         self.bytes[BASE_INDEX_OFFSET - 1] = timestamp.view.node.0;
-        self.bytes[BASE_INDEX_OFFSET..TIME_OF_DAY_OFFSET].copy_from_slice(&timestamp.base_index.0.to_le_bytes());
-        let time_of_day = timestamp.time_of_day.0 | if timestamp.has_stepped { STEPPED } else { 0 };
-        self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&time_of_day.to_le_bytes());
-        let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
+        self.bytes[BASE_INDEX_OFFSET..WALL_CLOCK_TIME_OFFSET].copy_from_slice(&timestamp.base_index.0.to_le_bytes());
+        let wall_clock_time =
+            timestamp.wall_clock_time.0 | if timestamp.has_clock_stepped { CLOCK_STEPPED_BIT } else { 0 };
+        self.bytes[WALL_CLOCK_TIME_OFFSET..HEADER_LEN].copy_from_slice(&wall_clock_time.to_le_bytes());
+        let batch = Batch::from_validated_bytes(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
         self.count = 0;
         self.last_caller_range = 0..0;
@@ -475,7 +483,7 @@ fn digest_of(bytes: &[u8]) -> Digest {
 }
 
 /// Whether `bytes` are exactly one valid batch.
-fn is_batch(bytes: &[u8]) -> bool {
+fn is_valid_batch(bytes: &[u8]) -> bool {
     match bytes.first() {
         Some(&NOOP) => bytes.len() == 1,
         Some(&START) => bytes.len() == 1 + 8,
@@ -483,8 +491,8 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&CAPACITIES) => bytes.get(HEADER_LEN..).and_then(Capacities::decode).is_some(),
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
-            let mut reader = Reader::new(bytes);
-            (0..count).all(|_| reader.command().is_some()) && reader.offset == bytes.len()
+            let mut reader = CommandReader::new(bytes);
+            (0..count).all(|_| reader.read_command().is_some()) && reader.offset == bytes.len()
         }
         _ => false,
     }
@@ -501,19 +509,19 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
 }
 
 /// Decodes the commands of a client batch one by one. Its methods return `None` if the bytes are malformed.
-struct Reader<'a> {
+struct CommandReader<'a> {
     bytes: &'a [u8],
     offset: usize,
     /// The caller of the command that was read last.
     caller: CallerRef<'a>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> CommandReader<'a> {
     fn new(batch: &'a [u8]) -> Self {
         Self { bytes: batch, offset: HEADER_LEN, caller: CallerRef::default() }
     }
 
-    fn command(&mut self) -> Option<Command<&'a [u8]>> {
+    fn read_command(&mut self) -> Option<Command<&'a [u8]>> {
         if let [CALLER, length, rest @ ..] = self.bytes.get(self.offset..)? {
             self.caller = CallerRef::from_bytes(rest.get(..usize::from(*length))?);
             self.offset += CALLER_OVERHEAD + usize::from(*length);
@@ -523,7 +531,7 @@ impl<'a> Reader<'a> {
         match tag {
             REGISTER => Some(Command::Register),
             REQUEST => {
-                let session = self.session()?;
+                let session = self.read_session_id()?;
                 let sequence = Sequence(self.u64()?);
                 let acked = Sequence(self.u64()?);
                 let length = read_u32(self.bytes, self.offset)? as usize;
@@ -532,13 +540,13 @@ impl<'a> Reader<'a> {
                 let payload = self.bytes.get(start..self.offset)?;
                 Some(Command::Request { session, sequence, acked, payload })
             }
-            KEEP_ALIVE => self.session().map(|session| Command::KeepAlive { session }),
-            CLOSE => self.session().map(|session| Command::Close { session }),
+            KEEP_ALIVE => self.read_session_id().map(|session| Command::KeepAlive { session }),
+            CLOSE => self.read_session_id().map(|session| Command::Close { session }),
             _ => None,
         }
     }
 
-    fn session(&mut self) -> Option<SessionId> {
+    fn read_session_id(&mut self) -> Option<SessionId> {
         let index = Index(self.u64()?);
         let position = read_u32(self.bytes, self.offset)?;
         self.offset += 4;
@@ -573,8 +581,8 @@ mod tests {
         time: Time(42),
         view: View { round: 7, node: NodeId(2) },
         base_index: Index(5),
-        time_of_day: UnixTime(1 << 40),
-        has_stepped: true,
+        wall_clock_time: UnixTime(1 << 40),
+        has_clock_stepped: true,
     };
 
     fn commands() -> Vec<Command> {

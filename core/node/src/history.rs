@@ -78,7 +78,7 @@ impl EpochConfiguration {
             && self.level >= change.level
             && (change.disks.is_empty() || self.disks == change.disks)
             && (change.addresses.is_empty() || self.addresses == change.addresses)
-            && change.agrees_with(&self.reservations)
+            && change.is_reflected_in(&self.reservations)
     }
 
     fn as_change(&self) -> Change {
@@ -142,7 +142,7 @@ impl ConfigurationHistory {
 
     /// The history as stored in a snapshot. Each *part* describes one epoch: the epoch's first index, and its
     /// configuration in the form of a [`Change`].
-    pub fn parts(&self) -> Vec<(Index, Change)> {
+    pub fn snapshot_parts(&self) -> Vec<(Index, Change)> {
         let epochs = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
         epochs.map(|epoch| (epoch.first, epoch.as_change())).collect()
     }
@@ -212,7 +212,7 @@ mod tests {
             );
             assert_eq!(history.end_of(*actual_epoch), end, "after {length}");
             let genesis = Configuration::new(ConfigurationSpec { window: 4, ..Default::default() }).unwrap();
-            assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
+            assert_eq!(ConfigurationHistory::from_parts(&genesis, history.snapshot_parts()), Some(history));
         };
         check(4, (0, 1, 4), None);
         check(5, (0, 1, 4), Some(Index(8)));
@@ -276,6 +276,6 @@ mod tests {
         history.observe(Index(5), &Batch::change(&change));
         history.observe(Index(9), &Batch::change(&Change::of_settings(Epoch(2), spec)));
         assert!(history.epoch_after(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
-        assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
+        assert_eq!(ConfigurationHistory::from_parts(&genesis, history.snapshot_parts()), Some(history));
     }
 }

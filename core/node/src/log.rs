@@ -146,7 +146,7 @@ static EVICTED: LogEntry = LogEntry { accepted: None, committed: true, unknown: 
 impl Log {
     /// Creates a log whose only entries above `base` are the `evicted` batches. `history` has the configurations up to
     /// the last of those batches.
-    pub fn above(base: Index, base_hash: u64, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
+    pub fn with_base(base: Index, base_hash: u64, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
         let evicted_bytes = evicted.iter().map(|evicted| evicted.location.bytes()).sum();
         let mut hashes = VecDeque::from([base_hash]);
         for (position, evicted) in evicted.iter().enumerate() {
@@ -361,13 +361,15 @@ impl Log {
     }
 
     /// The first index that has an entry or a [`Log::compacted_digest`].
-    pub fn first_remembered(&self) -> Index {
+    pub fn first_index_with_digest(&self) -> Index {
         self.first.minus(self.compacted_digests.len() as u64)
     }
 
     /// The digest of the batch at `index`, if that is one of the most recently compacted batches.
     pub fn compacted_digest(&self, index: Index) -> Option<Digest> {
-        self.compacted_digests.get(usize::try_from(index.0.checked_sub(self.first_remembered().0)?).ok()?).copied()
+        self.compacted_digests
+            .get(usize::try_from(index.0.checked_sub(self.first_index_with_digest().0)?).ok()?)
+            .copied()
     }
 
     pub fn storage(&mut self) -> Storage<'_> {
@@ -537,7 +539,7 @@ mod tests {
         );
         assert_eq!(check_above_base(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `is_within_gap` and `check_gaps` must have the same limit.
-        let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
+        let mut log = Log::with_base(Index::ZERO, 0, Vec::new(), history());
         assert!(
             log.is_within_gap(Index(GAP_MAX), GAP_MAX as usize)
                 && !log.is_within_gap(Index(GAP_MAX + 1), GAP_MAX as usize)
@@ -552,7 +554,7 @@ mod tests {
     #[test]
     fn compaction_and_snapshot_install_keep_later_entries() {
         let view = View { round: 1, node: crate::ids::NodeId(0) };
-        let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
+        let mut log = Log::with_base(Index::ZERO, 0, Vec::new(), history());
         for index in 1..=6 {
             log.put(Index(index), LogEntry::intact(view, Batch::noop(), false));
         }

@@ -66,7 +66,7 @@ pub struct SurvivingDisk<S> {
     state: (Machine<S>, ConfigurationHistory),
     recorded: RecordedHashes,
     /// The committed batches that a lost snapshot covered, as far as the log still has them.
-    covered: BTreeMap<Index, Batch>,
+    lost_snapshot_batches: BTreeMap<Index, Batch>,
     log: CommittedLog,
 }
 
@@ -149,8 +149,8 @@ impl<S: Service> SurvivingDisk<S> {
             let disks = genesis
                 .members()
                 .iter()
-                .map(|id| if *id == identity.node { identity.nonce } else { DataDirectoryId(0) });
-            identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
+                .map(|id| if *id == identity.node { identity.directory_id } else { DataDirectoryId(0) });
+            identity.bootstrapped = Some((ClusterId(identity.directory_id.0), disks.collect()));
         }
         let is_retired = identity.incarnation.is_retired();
         if is_identity_lost || is_outdated || is_retired {
@@ -163,9 +163,18 @@ impl<S: Service> SurvivingDisk<S> {
                 salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= reply.compacted_through),
             );
         }
-        let recorded = if options.check_replay { replay.recorded } else { RecordedHashes::default() };
+        let recorded = if options.check_replay { replay.recorded_hashes } else { RecordedHashes::default() };
         let is_sealed = is_sealed || is_retired;
-        Ok(Self { identity, is_sealed, is_identity_lost, promise: reply, state, recorded, covered, log })
+        Ok(Self {
+            identity,
+            is_sealed,
+            is_identity_lost,
+            promise: reply,
+            state,
+            recorded,
+            lost_snapshot_batches: covered,
+            log,
+        })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -180,10 +189,13 @@ impl<S: Service> SurvivingDisk<S> {
     }
 
     /// The time of day of the newest batch that has one, or else that of the state.
-    pub fn written(&self) -> Option<UnixTime> {
+    pub fn last_write_time(&self) -> Option<UnixTime> {
         let timestamps = self.promise.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.timestamp());
-        let time_of_state = self.state.0.service().time_of_day();
-        timestamps.map(|timestamp| timestamp.time_of_day).chain(time_of_state).find(|time| *time != UnixTime::UNKNOWN)
+        let time_of_state = self.state.0.service().wall_clock_time();
+        timestamps
+            .map(|timestamp| timestamp.wall_clock_time)
+            .chain(time_of_state)
+            .find(|time| *time != UnixTime::UNKNOWN)
     }
 
     /// The last index on the disk.
@@ -206,14 +218,14 @@ fn promise_reply_of(
     let before_epoch = identity.entered.map_or(Index::ZERO, |epoch| epoch.first.minus(1));
     let commit_index = commit_index.max(compacted_through).max(before_epoch);
     PromiseReply {
-        covered: end,
+        covered_until: end,
         end,
         compacted_through,
         commit_index,
         lost_through,
         has_lost_state: false,
         entries,
-        complete: true,
+        is_complete: true,
     }
 }
 
@@ -268,7 +280,7 @@ pub struct Recovery<S> {
     known_disks: Vec<DataDirectoryId>,
     /// The phase 1 reply of every added disk, whether or not it votes.
     disks: BTreeMap<DataDirectoryId, PromiseReply>,
-    covered: BTreeMap<Index, Batch>,
+    lost_snapshot_batches: BTreeMap<Index, Batch>,
     logs: Vec<(NodeId, CommittedLog)>,
     /// The replies of the disks that vote in `epoch`, and an empty reply for each disk that is declared lost.
     voters: BTreeMap<NodeId, PromiseReply>,
@@ -294,7 +306,7 @@ impl<S: Service> Default for Recovery<S> {
             bootstrapped: None,
             known_disks: Vec::new(),
             disks: BTreeMap::new(),
-            covered: BTreeMap::new(),
+            lost_snapshot_batches: BTreeMap::new(),
             logs: Vec::new(),
             voters: BTreeMap::new(),
             epoch: None,
@@ -312,7 +324,7 @@ impl<S: Service> Recovery<S> {
     /// Adds a disk. All disks must be added before anything is executed, and those without an identity last.
     pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
         let node = disk.identity.node;
-        let directory_id = disk.identity.nonce;
+        let directory_id = disk.identity.directory_id;
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
         if disk.is_identity_lost && self.bootstrapped.is_some() {
             if !self.known_disks.contains(&directory_id) {
@@ -337,12 +349,12 @@ impl<S: Service> Recovery<S> {
         self.end = self.end.max(disk.promise.end);
         self.known_commit_index = self.known_commit_index.max(disk.promise.commit_index);
         let applied = disk.state.0.applied();
-        let is_usable = !disk.promise.has_lost_state || disk.covered.contains_key(&Index(1));
+        let is_usable = !disk.promise.has_lost_state || disk.lost_snapshot_batches.contains_key(&Index(1));
         if is_usable && Some(applied) > self.state().map(Machine::applied) {
             self.state = Some(disk.state);
             self.recorded = disk.recorded;
         }
-        self.covered.extend(disk.covered);
+        self.lost_snapshot_batches.extend(disk.lost_snapshot_batches);
         self.disks.insert(directory_id, disk.promise);
         Ok(())
     }
@@ -359,7 +371,7 @@ impl<S: Service> Recovery<S> {
         // A disk knows which of its batches are committed, even if it has no vote.
         let mut entries = self.disks.values().filter_map(|reply| reply.entries.get(&index));
         let committed = entries.find(|entry| entry.committed).and_then(|entry| entry.accepted.as_ref());
-        let batch = match committed.map(|(_, batch)| batch).or(self.covered.get(&index)) {
+        let batch = match committed.map(|(_, batch)| batch).or(self.lost_snapshot_batches.get(&index)) {
             Some(batch) => batch.clone(),
             None => {
                 let quorums = history.epoch_after(machine.applied()).configuration.quorums();
@@ -388,7 +400,7 @@ impl<S: Service> Recovery<S> {
         let disks = if disks.is_empty() { initial_disks } else { disks };
         let voter_reply = |(node, disk): (&NodeId, &DataDirectoryId)| {
             let is_declared_lost = self.declared_lost.is_some_and(|lost| lost.contains(*node));
-            let empty = || is_declared_lost.then(|| PromiseReply { complete: true, ..PromiseReply::default() });
+            let empty = || is_declared_lost.then(|| PromiseReply { is_complete: true, ..PromiseReply::default() });
             let mut reply = self.disks.get(disk).cloned().or_else(empty)?;
             // Ignore the records that the disk cannot identify. Otherwise a corrupted disk would block a decision that
             // is possible without that disk.
@@ -410,7 +422,7 @@ impl<S: Service> Recovery<S> {
     }
 
     /// The members that vote on the next index, and whose disks have been neither added nor declared lost.
-    pub fn missing(&self) -> NodeSet {
+    pub fn missing_voters(&self) -> NodeSet {
         let accounted_for: NodeSet = self.voters.keys().copied().collect();
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.voters().difference(accounted_for))
     }
@@ -426,9 +438,9 @@ impl<S: Service> Recovery<S> {
     /// members that were declared lost. The loop is needed because different disks may be missing in each epoch.
     pub fn execute_without_missing(&mut self) -> NodeSet {
         loop {
-            self.declare_lost(self.missing());
+            self.declare_lost(self.missing_voters());
             while self.execute_next().is_some() {}
-            if self.missing().is_empty() {
+            if self.missing_voters().is_empty() {
                 return self.declared_lost.unwrap_or_default();
             }
         }
@@ -501,7 +513,7 @@ mod tests {
     }
 
     /// Whether `others`, on a second disk, contest a batch that was accepted at index 1 in view 1.
-    fn contests(others: &[PromiseEntry]) -> bool {
+    fn is_contested_by(others: &[PromiseEntry]) -> bool {
         let reply = |entries: &[PromiseEntry]| PromiseReply {
             entries: entries.iter().map(|entry| (entry.index, entry.clone())).collect(),
             ..PromiseReply::default()
@@ -526,9 +538,9 @@ mod tests {
 
     #[test]
     fn a_later_batch_of_a_higher_or_unknown_view_contests_an_acceptance() {
-        assert!(contests(&[entry(2, view(2), false)]) && contests(&[entry(2, View::ZERO, true)]));
-        assert!(!contests(&[entry(2, view(1), false)]) && !contests(&[entry(2, view(1), true)]));
-        assert!(!contests(&[entry(1, view(2), false)]), "the same batch, accepted again");
+        assert!(is_contested_by(&[entry(2, view(2), false)]) && is_contested_by(&[entry(2, View::ZERO, true)]));
+        assert!(!is_contested_by(&[entry(2, view(1), false)]) && !is_contested_by(&[entry(2, view(1), true)]));
+        assert!(!is_contested_by(&[entry(1, view(2), false)]), "the same batch, accepted again");
     }
 
     #[test]
@@ -540,8 +552,13 @@ mod tests {
         let same_digest = Batch::noop().digest();
         let other_digest = Digest(7);
         let fetched = || entry(2, View::ZERO, true);
-        assert!(contests(&[corrupted(other_digest, false)]) && contests(&[corrupted(other_digest, true)]));
-        assert!(!contests(&[corrupted(same_digest, false)]) && contests(&[corrupted(same_digest, false), fetched()]));
-        assert!(!contests(&[corrupted(same_digest, true), fetched()]));
+        assert!(
+            is_contested_by(&[corrupted(other_digest, false)]) && is_contested_by(&[corrupted(other_digest, true)])
+        );
+        assert!(
+            !is_contested_by(&[corrupted(same_digest, false)])
+                && is_contested_by(&[corrupted(same_digest, false), fetched()])
+        );
+        assert!(!is_contested_by(&[corrupted(same_digest, true), fetched()]));
     }
 }

@@ -16,12 +16,12 @@ use crate::{
 use core::fmt::{Debug, Display, Formatter, Result};
 
 /// Prints `name` if `is_set` is true.
-fn flag(f: &mut Formatter<'_>, name: &str, is_set: bool) -> Result {
+fn write_flag(f: &mut Formatter<'_>, name: &str, is_set: bool) -> Result {
     if is_set { write!(f, " {name}") } else { Ok(()) }
 }
 
 /// Prints `key=value` if there is a value.
-fn option(f: &mut Formatter<'_>, key: &str, value: Option<impl Display>) -> Result {
+fn write_option(f: &mut Formatter<'_>, key: &str, value: Option<impl Display>) -> Result {
     value.map_or(Ok(()), |value| write!(f, " {key}={value}"))
 }
 
@@ -42,26 +42,28 @@ impl Display for NodeEvent {
         match self {
             NodeEvent::Opened { incarnation, promised, unknown, loss } => {
                 write!(f, "Opened incarnation={incarnation} promised={promised} unknown={unknown}")?;
-                flag(f, "loss", *loss)
+                write_flag(f, "loss", *loss)
             }
             NodeEvent::Entered { epoch, first } => write!(f, "Entered {epoch} first={first}"),
             NodeEvent::Bootstrapped { cluster } => write!(f, "Bootstrapped {cluster}"),
             NodeEvent::Verified { peer, incarnation } => write!(f, "Verified {peer} incarnation={incarnation}"),
-            NodeEvent::LinkRejected { peer, why: reason } => write!(f, "LinkRejected {peer} {reason:?}"),
+            NodeEvent::LinkRejected { peer, reason } => write!(f, "LinkRejected {peer} {reason:?}"),
             NodeEvent::Ignored(reason) => write!(f, "Ignored {reason}"),
             NodeEvent::PreVoteStarted { view } => write!(f, "PreVoteStarted {view}"),
             NodeEvent::Candidate { view } => write!(f, "Candidate {view}"),
             NodeEvent::Leading { view, recovered } => write!(f, "Leading {view} recovered={recovered}"),
             NodeEvent::WindowOpened { view, commit_index } => write!(f, "WindowOpened {view} commit={commit_index}"),
-            NodeEvent::SteppedDown { view, why: reason } => write!(f, "SteppedDown {view} {reason}"),
+            NodeEvent::SteppedDown { view, reason } => write!(f, "SteppedDown {view} {reason}"),
             NodeEvent::Promised { view } => write!(f, "Promised {view}"),
             NodeEvent::Proposed { view, index, digest, recovered } => {
                 write!(f, "Proposed {view} {index} {digest}")?;
-                flag(f, "recovered", *recovered)
+                write_flag(f, "recovered", *recovered)
             }
             NodeEvent::Accepted { view, index, digest } => write!(f, "Accepted {view} {index} {digest}"),
             NodeEvent::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
-            NodeEvent::Committed { index, digest, how: source } => write!(f, "Committed {index} {digest} how={source}"),
+            NodeEvent::Committed { index, digest, learned: source } => {
+                write!(f, "Committed {index} {digest} how={source}")
+            }
             NodeEvent::Applied { index, digest, log_time, state_hash } => {
                 write!(f, "Applied {index} {digest} log_time={log_time} state={state_hash:016x}")
             }
@@ -80,7 +82,7 @@ impl Display for NodeEvent {
             NodeEvent::Repaired { index } => write!(f, "Repaired {index}"),
             NodeEvent::LimitReached(limit) => write!(f, "LimitReached {}", limit.name()),
             NodeEvent::Shed => f.write_str("Shed"),
-            NodeEvent::Whole => f.write_str("Whole"),
+            NodeEvent::LogRepaired => f.write_str("LogRepaired"),
             NodeEvent::DiskFull { file } => write!(f, "DiskFull {file}"),
             NodeEvent::Fetching { from, to } => write!(f, "Fetching {from}..={to}"),
             NodeEvent::Retransmitted { index } => write!(f, "Retransmitted {index}"),
@@ -102,12 +104,12 @@ impl Display for NodeEvent {
             NodeEvent::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             NodeEvent::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
             NodeEvent::Quarantined(reason) => write!(f, "Quarantined: {reason}"),
-            NodeEvent::Resized { batch } => write!(f, "Resized {batch}"),
-            NodeEvent::Timed { batch } => write!(f, "Timed {batch}"),
-            NodeEvent::Audit { index, caller, what: description } => {
+            NodeEvent::CapacitiesBatch { batch } => write!(f, "CapacitiesBatch {batch}"),
+            NodeEvent::TimeOfDayBatch { batch } => write!(f, "TimeOfDayBatch {batch}"),
+            NodeEvent::Audit { index, caller, description } => {
                 write!(f, "Audit {index} {description} by {caller}")
             }
-            NodeEvent::AuditedRead { caller, what: description } => write!(f, "AuditedRead {description} by {caller}"),
+            NodeEvent::AuditedRead { caller, description } => write!(f, "AuditedRead {description} by {caller}"),
             NodeEvent::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
             NodeEvent::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
             NodeEvent::Slow { index, requests, queue, sync, consensus, .. } => {
@@ -121,14 +123,14 @@ impl<P: Display> Display for PeerMessage<P> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             PeerMessage::Hello(hello) => Display::fmt(hello, f),
-            PeerMessage::Refused { nonce, incarnation, why: reason } => {
+            PeerMessage::Refused { directory_id: nonce, incarnation, reason } => {
                 write!(f, "Refused nonce={nonce} incarnation={incarnation} {reason:?}")
             }
             PeerMessage::PreVote { view, .. } => write!(f, "PreVote {view}"),
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
                 write!(f, "PreVoteReply {view} promised={promised}")?;
-                flag(f, "missing_leader", *missing_leader)?;
-                flag(f, "far_ahead", *is_far_ahead)
+                write_flag(f, "missing_leader", *missing_leader)?;
+                write_flag(f, "far_ahead", *is_far_ahead)
             }
             PeerMessage::Prepare { view, from, .. } => write!(f, "Prepare {view} from={from}"),
             PeerMessage::Promise(promise) => Display::fmt(promise, f),
@@ -145,15 +147,15 @@ impl<P: Display> Display for PeerMessage<P> {
             }
             PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, .. } => {
                 write!(f, "HeartbeatAck {view} number={number}")?;
-                option(f, "incomplete_until", *incomplete_until)?;
+                write_option(f, "incomplete_until", *incomplete_until)?;
                 f.write_str(if *can_lead { "" } else { " cannot_lead" })?;
                 checkpoint.iter().try_for_each(|state| write!(f, " state={:016x} at={}", state.1, state.0))
             }
             PeerMessage::Fetch { nonce, from, to, .. } => write!(f, "Fetch {from}..={to} {}", Nonce(nonce)),
-            PeerMessage::Entries { nonce: (incarnation, counter), leading, entries } => {
+            PeerMessage::Entries { nonce: (incarnation, counter), leader_state: leading, entries } => {
                 write!(f, "Entries nonce={incarnation}/{counter}")?;
                 leading.iter().try_for_each(|leader| write!(f, " leading={} commit={}", leader.0, leader.1))?;
-                indexed_list(f, entries)
+                write_indexed_list(f, entries)
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 write!(f, "Delegate {view} {index} {batch} commit={commit_index}")
@@ -162,14 +164,14 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Released { view } => write!(f, "Released {view}"),
             PeerMessage::Forward { nonce, batch, forward_options } => {
                 write!(f, "Forward {} {batch}", Nonce(nonce))?;
-                flag(f, "urgent", forward_options.is_urgent)
+                write_flag(f, "urgent", forward_options.is_urgent)
             }
             PeerMessage::ForwardChange(request) => {
                 write!(f, "ForwardChange {} epoch={}", Nonce(&request.nonce), request.change.epoch)
             }
             PeerMessage::ChangeReply { nonce, rejection } => {
                 write!(f, "ChangeReply {}", Nonce(nonce))?;
-                flag(f, "refused", rejection.is_some())
+                write_flag(f, "refused", rejection.is_some())
             }
             PeerMessage::Progress(progress) => {
                 write!(f, "Progress promised={} accepted={}", progress.promised, progress.accepted)
@@ -183,13 +185,15 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::ClusterQuery(_) => f.write_str("ClusterQuery"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce, .. } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
-            PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view, .. } => {
+            PeerMessage::HighWater {
+                nonce: (incarnation, counter), highest_index: high, commit_index, view, ..
+            } => {
                 write!(f, "HighWater {high} nonce={incarnation}/{counter} commit={commit_index} promised={view}")
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => write!(f, "ReadIndexAsk {} {promised}", Nonce(nonce)),
             PeerMessage::ReadIndex { nonce, index, .. } => {
                 write!(f, "ReadIndex {}", Nonce(nonce))?;
-                option(f, "index", *index)
+                write_option(f, "index", *index)
             }
             PeerMessage::SnapshotAsk { above } => write!(f, "SnapshotAsk above={above}"),
             PeerMessage::SnapshotOffer { meta } => write!(f, "SnapshotOffer {meta}"),
@@ -202,8 +206,10 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Standing(standing) => Display::fmt(standing, f),
             PeerMessage::AcceptDigest(accept) => Display::fmt(accept, f),
             PeerMessage::Missing { view, index, attempt } => write!(f, "Missing {view} {index} attempt={attempt}"),
-            PeerMessage::BatchesAsk { view, wanted } => write!(f, "BatchesAsk {view}").and(indexed_list(f, wanted)),
-            PeerMessage::Batches { batches } => f.write_str("Batches").and(indexed_list(f, batches)),
+            PeerMessage::BatchesAsk { view, wanted } => {
+                write!(f, "BatchesAsk {view}").and(write_indexed_list(f, wanted))
+            }
+            PeerMessage::Batches { batches } => f.write_str("Batches").and(write_indexed_list(f, batches)),
             PeerMessage::Probe(probe) => write!(f, "Probe sent={} chosen={}", probe.sent, probe.chosen),
             PeerMessage::ProbeAck(probe) => write!(f, "ProbeAck sent={} chosen={}", probe.sent, probe.chosen),
         }
@@ -220,7 +226,7 @@ impl Display for AcceptDigest {
 impl Display for ForwardOutcome {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            ForwardOutcome::Proposed { index, digest, at, first, count } => {
+            ForwardOutcome::Proposed { index, digest, batch_position: at, first, count } => {
                 write!(f, "{first}+{count} at {index}/{at} {digest}")
             }
             ForwardOutcome::Rejected { first, count } => write!(f, "{first}+{count} refused"),
@@ -234,7 +240,7 @@ impl Display for ForwardOutcome {
 impl Display for PeerStatus {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Standing epoch={} commit={}", self.epoch, self.commit_index)?;
-        flag(f, "wants_vote", self.wants_vote())
+        write_flag(f, "wants_vote", self.wants_vote())
     }
 }
 
@@ -263,11 +269,11 @@ impl<P: Display> Display for Indexed<'_, P> {
     }
 }
 
-fn indexed_list(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
-    list(f, items.iter().map(|(index, item)| Indexed(*index, item)))
+fn write_indexed_list(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
+    write_list(f, items.iter().map(|(index, item)| Indexed(*index, item)))
 }
 
-fn list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Result {
+fn write_list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Result {
     f.write_str(" {")?;
     for (position, item) in items.enumerate() {
         write!(f, "{}{item}", if position == 0 { "" } else { ", " })?;
@@ -277,10 +283,10 @@ fn list(f: &mut Formatter<'_>, items: impl Iterator<Item = impl Display>) -> Res
 
 impl Display for Hello {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        write!(f, "Hello {} nonce={} incarnation={}", self.node, self.nonce, self.incarnation)?;
-        option(f, "bootstrapped", self.bootstrapped.as_ref().map(|(cluster, _)| cluster))?;
-        flag(f, "complete", self.complete)?;
-        flag(f, "answer", self.answer)
+        write!(f, "Hello {} nonce={} incarnation={}", self.node, self.directory_id, self.incarnation)?;
+        write_option(f, "bootstrapped", self.bootstrapped.as_ref().map(|(cluster, _)| cluster))?;
+        write_flag(f, "complete", self.is_bootstrap_complete)?;
+        write_flag(f, "answer", self.wants_reply)
     }
 }
 
@@ -293,7 +299,7 @@ impl<P: Display> Display for Promise<P> {
             Index::MAX => f.write_str(" loss")?,
             index => write!(f, " lost_through={index}")?,
         }
-        list(f, self.entries.iter())
+        write_list(f, self.entries.iter())
     }
 }
 
@@ -312,9 +318,9 @@ impl<P: Display> Display for PromiseEntry<P> {
         }
         if let Some(Unknown { view, digest, committed }) = self.unknown {
             write!(f, " unknown {view} {digest}")?;
-            flag(f, "committed", committed)?;
+            write_flag(f, "committed", committed)?;
         }
-        flag(f, "uncertain", !self.certain)
+        write_flag(f, "uncertain", !self.certain)
     }
 }
 
@@ -370,12 +376,12 @@ impl Display for Admin {
             Admin::ClusterQuery(topic) => write!(f, "ClusterQuery {topic:?}"),
             Admin::Transfer { to } => {
                 f.write_str("Transfer")?;
-                option(f, "to", *to)
+                write_option(f, "to", *to)
             }
             Admin::ChangeMembers { change, force } => {
                 let members: NodeSet = change.draft.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT).collect();
                 write!(f, "ChangeMembers epoch={} members={members}", change.epoch)?;
-                flag(f, "force", *force)
+                write_flag(f, "force", *force)
             }
             Admin::Snapshot { above } => write!(f, "Snapshot above={above}"),
             Admin::SnapshotBlock { meta, number } => write!(f, "SnapshotBlock snapshot={} number={number}", meta.index),
@@ -388,7 +394,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
         match self {
             ClientResponse::Welcome { tag, node, leader } => {
                 write!(f, "Welcome tag={tag} node={node}")?;
-                option(f, "leader", *leader)
+                write_option(f, "leader", *leader)
             }
             ClientResponse::Registered { tag, session, ttl } => {
                 write!(f, "Registered tag={tag} session={session} ttl={ttl}")
@@ -399,7 +405,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             }
             ClientResponse::Progress { request, is_pending } => {
                 write!(f, "Progress {request}")?;
-                flag(f, "pending", *is_pending)
+                write_flag(f, "pending", *is_pending)
             }
             ClientResponse::Done { tag } => write!(f, "Done tag={tag}"),
             ClientResponse::ClusterQuery { tag, .. } => write!(f, "ClusterQuery tag={tag}"),
@@ -427,7 +433,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             }
             ClientResponse::Members { tag, node, cluster, members, .. } => {
                 write!(f, "Members tag={tag} node={node}")?;
-                option(f, "cluster", cluster.map(|cluster| cluster.id))?;
+                write_option(f, "cluster", cluster.map(|cluster| cluster.id))?;
                 members.iter().try_for_each(|(node, address)| write!(f, " {node}={address}"))
             }
         }
@@ -443,7 +449,7 @@ impl Display for Fact {
             Fact::Slot { ordinal, .. } => write!(f, "slot {ordinal}"),
             Fact::Identity(identity) => {
                 write!(f, "incarnation={} promised={}", identity.incarnation, identity.promised)?;
-                flag(f, "bootstrapped", identity.bootstrapped.is_some())
+                write_flag(f, "bootstrapped", identity.bootstrapped.is_some())
             }
             Fact::Snapshot(meta) => write!(f, "snapshot={}", meta.index),
         }
@@ -467,7 +473,7 @@ impl Display for DiskAction {
             }
             DiskAction::Write { file, writes } => {
                 write!(f, "write {file}")?;
-                list(f, extents(*file, writes).into_iter())
+                write_list(f, extents(*file, writes).into_iter())
             }
             DiskAction::Remove { file } => write!(f, "remove {file}"),
             DiskAction::Read { file, offset, length, .. } => write!(f, "read {file} offset={offset} bytes={length}"),
@@ -480,7 +486,7 @@ impl Display for Output {
         match self {
             Output::Send { to, message } => write!(f, "-> {to} {message}"),
             Output::Reply { connection, response } => write!(f, "=> {connection} {response}"),
-            Output::Close { connection, why: reason } => write!(f, "close {connection} {reason:?}"),
+            Output::Close { connection, reason } => write!(f, "close {connection} {reason:?}"),
             Output::Disk { op, action } => write!(f, "{op} {action}"),
             Output::Event(node_event) => Display::fmt(node_event, f),
             Output::Fence(fault) => write!(f, "Fence: {fault}"),

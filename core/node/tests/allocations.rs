@@ -13,7 +13,7 @@ use clusters::{NodeCluster, ReplicaCluster};
 use iosdb_core::{
     Batch, BatchBuilder, Command, Index, Nanos, NodeId, Sequence, SessionId, Time, Timestamp, View,
     message::{Body, ClientRequest, PeerMessage},
-    wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, SmallPayloads, VERSION, checksum},
+    wire::{Encoder, FrameReader, Framed, HEAD_LEN, MAGIC, PayloadArena, VERSION, checksum},
 };
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -69,7 +69,7 @@ fn allocation_is_bounded_by_received_bytes() {
 }
 
 /// The fixed-size head of a frame. It claims the given lengths, whatever the length of `body` is.
-fn head<M: Framed>(header_len: usize, payload_len: usize, body: &[u8]) -> Vec<u8> {
+fn frame_head<M: Framed>(header_len: usize, payload_len: usize, body: &[u8]) -> Vec<u8> {
     let mut head = vec![MAGIC, VERSION, M::KIND as u8, 0];
     head.extend_from_slice(&(header_len as u32).to_le_bytes());
     head.extend_from_slice(&(payload_len as u32).to_le_bytes());
@@ -80,17 +80,17 @@ fn head<M: Framed>(header_len: usize, payload_len: usize, body: &[u8]) -> Vec<u8
 
 fn oversized_lengths_allocate_nothing() {
     for lengths in [(100 << 20, 0), (0, 100 << 20), (0, u32::MAX as usize), (u32::MAX as usize, u32::MAX as usize)] {
-        let head = head::<PeerMessage>(lengths.0, lengths.1, &[]);
+        let head = frame_head::<PeerMessage>(lengths.0, lengths.1, &[]);
         let mut reader = FrameReader::<PeerMessage>::default();
-        let cost = measure(|| assert!(reader.read(&mut head.as_slice(), &mut SmallPayloads::default()).is_err()));
+        let cost = measure(|| assert!(reader.read(&mut head.as_slice(), &mut PayloadArena::default()).is_err()));
         assert!(cost.allocations == 0, "{lengths:?}: {} allocations", cost.allocations);
     }
 }
 
 fn announced_payloads_allocate_only_received_bytes() {
-    let sent = [head::<PeerMessage>(1, 31 << 20, &[]), vec![0; 100]].concat();
+    let sent = [frame_head::<PeerMessage>(1, 31 << 20, &[]), vec![0; 100]].concat();
     let mut reader = FrameReader::<PeerMessage>::default();
-    let cost = measure(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
+    let cost = measure(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut PayloadArena::default()), Ok(None)));
     assert!(
         reader.buffered_bytes() == HEAD_LEN + 100 && cost.peak_bytes < 80 << 10,
         "receiving 100 bytes allocated {} bytes",
@@ -111,9 +111,9 @@ fn claimed_list_lengths_allocate_less_than_two_megabytes() {
     let hello = [&[0, 1, 1, 0, 1, 1, 1, 1][..], &count].concat();
     let promise = [&[5, 1, 1, 1, 1, 1, 1, 1, 0][..], &count].concat();
     for header in [entries, hello, promise] {
-        let frame = [head::<PeerMessage>(header.len(), 0, &header), header].concat();
+        let frame = [frame_head::<PeerMessage>(header.len(), 0, &header), header].concat();
         let mut reader = FrameReader::<PeerMessage>::default();
-        let cost = measure(|| assert!(reader.read(&mut frame.as_slice(), &mut SmallPayloads::default()).is_err()));
+        let cost = measure(|| assert!(reader.read(&mut frame.as_slice(), &mut PayloadArena::default()).is_err()));
         assert!(cost.peak_bytes < 2 << 20, "{} bytes allocated for {} received", cost.peak_bytes, frame.len());
     }
 }
@@ -146,10 +146,10 @@ fn healthy_link_allocates_per_chunk() {
         let acked = Sequence(0);
         builder.push(&Command::Request { session, sequence, acked, payload: payload.clone() });
     });
-    check_link(&accept(builder.finish(Timestamp::without_leader(Time(1)))), 1000, 3000);
+    check_link(&accept_message(builder.finish(Timestamp::without_leader(Time(1)))), 1000, 3000);
 }
 
-fn accept(batch: Batch) -> PeerMessage {
+fn accept_message(batch: Batch) -> PeerMessage {
     let view = View { round: 1, node: NodeId(0) };
     PeerMessage::Accept { view, index: Index(2), batch, commit_index: Index(1), coordinator: NodeId(0) }
 }
@@ -159,7 +159,7 @@ fn accept(batch: Batch) -> PeerMessage {
 fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     let mut encoder = Encoder::default();
     let mut reader = FrameReader::<M>::default();
-    let mut payloads = SmallPayloads::default();
+    let mut payloads = PayloadArena::default();
     let mut send = || {
         let mut received = 0;
         for mut chunk in encoder.encode(message).expect("below the limit").iter().map(Bytes::as_ref) {

@@ -1,7 +1,7 @@
 //! Leaves the store's history out of a backup.
 
 use crate::{store, stream::Point};
-use iosdb_core::service::KeptParts;
+use iosdb_core::service::BackupPartFilter;
 
 pub type BackupFilter = iosdb_core::service::BackupFilter<StateParts>;
 
@@ -15,8 +15,8 @@ pub struct StateParts {
     pub point: Option<Point>,
 }
 
-impl KeptParts for StateParts {
-    fn keeps(&mut self, part: &[u8]) -> bool {
+impl BackupPartFilter for StateParts {
+    fn should_keep(&mut self, part: &[u8]) -> bool {
         self.point = self.point.or_else(|| store::stream_point_in(part));
         !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
     }

@@ -63,14 +63,14 @@ pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
 pub use reply::{
-    ChangePage, DecodeReplyError, Event, ExecutionError, Found, Metadata, OperationReply, Pair, Reply, ReplyError,
-    ReplySummary, TimestampedEvent,
+    ChangePage, DecodeReplyError, Event, ExecutionError, Metadata, OperationReply, Pair, RangeResult, Reply,
+    ReplyError, ReplySummary, TimestampedEvent,
 };
 pub use request::{
     BadRequest, ChangeQuery, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation,
     SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
-pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
+pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, level_prefixes};
 pub use store::{Limits, MemoryPart, Provenance, Record, Store, TTL_MAX, TTL_MIN};
 pub use summary::Summary;
 pub use watch::Watch;

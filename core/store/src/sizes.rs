@@ -66,7 +66,7 @@ pub struct SizeRow<'a> {
 
 /// The prefixes of `key` that end a level and are longer than `length`, shortest first. Each slash ends a level, except
 /// a leading slash: in many stores, every key starts with one.
-pub fn levels(key: &[u8], length: usize) -> impl Iterator<Item = &[u8]> {
+pub fn level_prefixes(key: &[u8], length: usize) -> impl Iterator<Item = &[u8]> {
     (length.max(1)..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
 }
 

@@ -79,7 +79,7 @@ pub struct Point {
 }
 
 impl Point {
-    pub fn time_of_day(self) -> UnixTime {
+    pub fn wall_clock_time(self) -> UnixTime {
         self.time.shifted(self.shift)
     }
 }

@@ -38,9 +38,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     for id in ids {
         // A real driver takes the id of the data directory and the seed from a source of random numbers.
         let mut disk = RamDisk::default();
-        let nonce = DataDirectoryId(u128::from(id.0) + 1);
+        let directory_id = DataDirectoryId(u128::from(id.0) + 1);
         let seed = u64::from(id.0);
-        journal::format(id, nonce, &configuration).iter().for_each(|action| drop(disk.perform(action)));
+        journal::format(id, directory_id, &configuration).iter().for_each(|action| drop(disk.perform(action)));
         let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
         members.push((Node::open(config, Typed::new(Sum(0)), seed, now, &mut disk)?, disk));
         inputs.extend(ids.into_iter().filter(|peer| *peer != id).map(|peer| (id, Input::Link { peer, up: true })));

@@ -67,7 +67,7 @@ pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], level
         Err(DecodeError::Custom(message)) => message.into(),
         Err(DecodeError::Core(error)) => format!("the data is of another type ({error})"),
         Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
-        Ok(value) => match dropped_field(bytes, &value)? {
+        Ok(value) => match find_dropped_field(bytes, &value)? {
             None => return Ok(value),
             Some(name) => format!("unknown field `{name}`"),
         },
@@ -104,14 +104,15 @@ impl<'b> Read<'b> for Reader<'b> {
 
 /// Returns the first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would
 /// avoid the second encoding, but it cannot read a map whose keys are tuples or structs.
-fn dropped_field(bytes: &[u8], value: &impl Serialize) -> Result<Option<String>, CodecError> {
+fn find_dropped_field(bytes: &[u8], value: &impl Serialize) -> Result<Option<String>, CodecError> {
     let mut reencoded = Vec::with_capacity(bytes.len());
     encode(value, &mut reencoded)?;
     if reencoded == bytes {
         return Ok(None);
     }
     let mut counts = BTreeMap::<&[u8], usize>::new();
-    let non_empty_texts = |bytes| texts(bytes).filter(|text| text.content == Content::Other && !text.bytes.is_empty());
+    let non_empty_texts =
+        |bytes| text_strings(bytes).filter(|text| text.value_kind == ValueKind::Other && !text.bytes.is_empty());
     non_empty_texts(&reencoded).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
     let mut take_occurrence =
         |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
@@ -125,14 +126,14 @@ pub(crate) struct Text<'b> {
     pub bytes: &'b [u8],
     /// A hash of this text, and of the keys that lead to it.
     pub path: u64,
-    /// For a map key, the kind of value that follows it. For any other text, [`Content::Other`].
-    pub content: Content,
+    /// For a map key, the kind of value that follows it. For any other text, [`ValueKind::Other`].
+    pub value_kind: ValueKind,
 }
 
 /// The kind of a field's value. `Null` and `Zero` are called *empty*. Nearly every `Default` is empty, so a field with
 /// such a value counts as holding no data.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum ValueKind {
     Null,
     /// Zero, false, or a string, list or map of length zero.
     Zero,
@@ -149,36 +150,36 @@ struct Container {
     is_map: bool,
     /// The number of items left, counting keys and values separately. For an indefinite length, it is too large to run
     /// out.
-    left: u64,
+    items_left: u64,
 }
 
 /// Iterates over all text strings in CBOR data (RFC 8949, section 3). On invalid data, the iterator stops early or
 /// yields meaningless items.
-pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
+pub(crate) fn text_strings(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
     let mut open = Vec::<Container>::new();
     let mut key_path = None;
     let items = core::iter::from_fn(move || {
-        while open.pop_if(|container| container.left == 0).is_some() {}
+        while open.pop_if(|container| container.items_left == 0).is_some() {}
         let (head, argument) = take_head(&mut bytes)?;
         if head == BREAK {
             return open.pop().map(|_| None);
         }
         let (outer_path, is_key) = open.last_mut().map_or((0, false), |container| {
-            container.left -= 1;
-            (container.path, container.is_map && container.left % 2 == 1)
+            container.items_left -= 1;
+            (container.path, container.is_map && container.items_left % 2 == 1)
         });
         let path = key_path.take().unwrap_or(outer_path);
         match head >> 5 {
-            major::ARRAY => open.push(Container { path, is_map: false, left: argument }),
-            major::MAP => open.push(Container { path, is_map: true, left: argument.wrapping_mul(2) }),
-            major::TAG => open.push(Container { path, is_map: false, left: 1 }),
+            major::ARRAY => open.push(Container { path, is_map: false, items_left: argument }),
+            major::MAP => open.push(Container { path, is_map: true, items_left: argument.wrapping_mul(2) }),
+            major::TAG => open.push(Container { path, is_map: false, items_left: 1 }),
             major::BYTES => _ = bytes.split_off(..argument.try_into().ok()?)?,
             major::STRING => {
                 let text = bytes.split_off(..argument.try_into().ok()?)?;
                 let path = extend_path(path, text);
-                let content = if is_key { content_of(bytes) } else { Content::Other };
+                let content = if is_key { value_kind_of(bytes) } else { ValueKind::Other };
                 key_path = is_key.then_some(path);
-                return Some(Some(Text { bytes: text, path, content }));
+                return Some(Some(Text { bytes: text, path, value_kind: content }));
             }
             _ => {}
         }
@@ -202,11 +203,11 @@ fn take_head(bytes: &mut &[u8]) -> Option<(u8, u64)> {
     Some((head, argument))
 }
 
-fn content_of(mut value: &[u8]) -> Content {
+fn value_kind_of(mut value: &[u8]) -> ValueKind {
     match take_head(&mut value) {
-        Some((NULL, _)) => Content::Null,
-        Some((FALSE, _)) => Content::Zero,
-        Some((head, 0)) if !matches!(head >> 5, major::NEGATIVE | major::TAG) => Content::Zero,
-        _ => Content::Other,
+        Some((NULL, _)) => ValueKind::Null,
+        Some((FALSE, _)) => ValueKind::Zero,
+        Some((head, 0)) if !matches!(head >> 5, major::NEGATIVE | major::TAG) => ValueKind::Zero,
+        _ => ValueKind::Other,
     }
 }

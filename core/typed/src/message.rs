@@ -14,7 +14,7 @@ pub const REQUEST_MAX: usize = 1 << 20;
 /// The maximum size in bytes of an encoded reply.
 pub const REPLY_MAX: usize = 2 << 20;
 /// How deeply a request or a reply may be nested.
-const LEVELS_MAX: usize = 256;
+const NESTING_MAX: usize = 256;
 
 // The kinds of requests.
 const COMMAND: u8 = 0;
@@ -22,8 +22,8 @@ const QUERY: u8 = 1;
 const REVISION: u8 = 2;
 /// A command that needs a version above 1. The version precedes the command, because a leader must know it even if it
 /// cannot decode the command.
-const LATER_COMMAND: u8 = 0x10;
-const RAISE: u8 = 0x11;
+const VERSIONED_COMMAND: u8 = 0x10;
+const RAISE_VERSION: u8 = 0x11;
 
 // The kinds of replies. All but `VALUE` correspond to a variant of `ReplyError`.
 const VALUE: u8 = 0;
@@ -52,14 +52,14 @@ impl<M: StateMachine> Request<M> {
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let mut bytes = match self {
             Self::Command(command) => match M::required_version(command) {
-                ..=1 => tagged(COMMAND, command)?,
+                ..=1 => encode_with_kind(COMMAND, command)?,
                 version => {
-                    let mut bytes = [&[LATER_COMMAND][..], &version.to_le_bytes()].concat();
+                    let mut bytes = [&[VERSIONED_COMMAND][..], &version.to_le_bytes()].concat();
                     encode(command, &mut bytes).map(|()| bytes)?
                 }
             },
-            Self::Raise(version) => tagged(RAISE, version)?,
-            Self::Query(query) => tagged(QUERY, query)?,
+            Self::Raise(version) => encode_with_kind(RAISE_VERSION, version)?,
+            Self::Query(query) => encode_with_kind(QUERY, query)?,
             Self::Revision => vec![REVISION],
         };
         bytes.splice(..0, Self::prefix());
@@ -80,16 +80,16 @@ impl<M: StateMachine> Request<M> {
     /// or needs a version above [`StateMachine::VERSION`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let request = match bytes.strip_prefix(&Self::prefix()).unwrap_or_default() {
-            [COMMAND | LATER_COMMAND, ..] => match split_command::<M>(bytes).unwrap_or_default() {
+            [COMMAND | VERSIONED_COMMAND, ..] => match split_command::<M>(bytes).unwrap_or_default() {
                 (version, _) if version > M::VERSION => Err(CodecError(format!(
                     "it needs version {version}, and this program has version {}. Upgrade all members, then call \
                      `raise_version({version})`",
                     M::VERSION
                 ))),
-                (_, command) => decode_nested(command, LEVELS_MAX).map(Self::Command),
+                (_, command) => decode_nested(command, NESTING_MAX).map(Self::Command),
             },
-            [RAISE, version @ ..] => decode_nested(version, LEVELS_MAX).map(Self::Raise),
-            [QUERY, query @ ..] => decode_nested(query, LEVELS_MAX).map(Self::Query),
+            [RAISE_VERSION, version @ ..] => decode_nested(version, NESTING_MAX).map(Self::Raise),
+            [QUERY, query @ ..] => decode_nested(query, NESTING_MAX).map(Self::Query),
             [REVISION] => Ok(Self::Revision),
             _ => Err(CodecError("it is meant for another service, such as the key-value store".into())),
         };
@@ -101,7 +101,7 @@ impl<M: StateMachine> Request<M> {
 pub(crate) fn split_command<M: StateMachine>(request: &[u8]) -> Option<(u32, &[u8])> {
     match request.strip_prefix(&Request::<M>::prefix())? {
         [COMMAND, command @ ..] => Some((1, command)),
-        [LATER_COMMAND, rest @ ..] => {
+        [VERSIONED_COMMAND, rest @ ..] => {
             rest.split_first_chunk().map(|(version, encoded)| (u32::from_le_bytes(*version), encoded))
         }
         _ => None,
@@ -130,7 +130,7 @@ pub enum ReplyError {
 
 /// Encodes a reply. If it is too large or cannot be encoded, the result decodes to a [`ReplyError`].
 pub fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
-    match tagged(VALUE, reply) {
+    match encode_with_kind(VALUE, reply) {
         Ok(bytes) if bytes.len() <= REPLY_MAX => bytes,
         Ok(_) => vec![TOO_LARGE],
         Err(_) => vec![NOT_ENCODED],
@@ -143,7 +143,7 @@ pub fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
 /// Fails if the member sent an error instead of the reply, or if the reply is not a value of type `R`.
 pub fn decode_reply<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<R, ReplyError> {
     match bytes {
-        [VALUE, value @ ..] => decode_nested(value, LEVELS_MAX).map_err(ReplyError::OtherType),
+        [VALUE, value @ ..] => decode_nested(value, NESTING_MAX).map_err(ReplyError::OtherType),
         [TOO_LARGE] => Err(ReplyError::TooLarge),
         [NOT_ENCODED] => Err(ReplyError::NotEncoded),
         [LOST] => Err(ReplyError::Lost),
@@ -152,7 +152,7 @@ pub fn decode_reply<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<R, 
     }
 }
 
-fn tagged(kind: u8, value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
+fn encode_with_kind(kind: u8, value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![kind];
     encode(value, &mut bytes).map(|()| bytes)
 }

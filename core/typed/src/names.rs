@@ -7,7 +7,7 @@
 //! Some names of a type cannot be discovered: those inside a map, after the first struct or enum of a tuple, deep
 //! inside a recursive type, or behind serde's `tag`, `untagged` and `flatten`.
 
-use crate::codec::{Content, extend_path, texts};
+use crate::codec::{ValueKind, extend_path, text_strings};
 use alloc::{
     collections::{BTreeSet, VecDeque},
     vec::Vec,
@@ -27,13 +27,15 @@ const WRAPPERS_MAX: u8 = 32;
 
 type Names = &'static [&'static str];
 
-fn name(path: u64, content: Content) -> u64 {
+fn name_hash(path: u64, content: ValueKind) -> u64 {
     path ^ content as u64
 }
 
 /// Returns the first text in `command` for whose name `is_missing` is true, together with that name.
 pub(crate) fn find_name(command: &[u8], is_missing: impl Fn(u64) -> bool) -> Option<(&[u8], u64)> {
-    texts(command).map(|text| (text.bytes, name(text.path, text.content))).find(|(_, name)| is_missing(*name))
+    text_strings(command)
+        .map(|text| (text.bytes, name_hash(text.path, text.value_kind)))
+        .find(|(_, name)| is_missing(*name))
 }
 
 /// Returns the names of all variants and fields in `T`. Serde reveals the names of a struct or enum only to a
@@ -43,15 +45,16 @@ pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
     let mut hashes = Vec::new();
     let mut queue = VecDeque::from([(0, Vec::new(), Vec::<Names>::new())]);
     while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| hashes.len() < BinaryInfo::NAMES_MAX) {
-        let found = Cell::default();
-        _ = T::deserialize(Probe { route: &route, wrappers: 0, found: &found });
-        let Found { is_option, is_enum, names } = found.get();
-        hashes.extend(is_option.then_some(name(path, Content::Zero)));
-        let contents = if is_enum { &[Content::Other, Content::Zero, Content::Null][..] } else { &[Content::Other] };
+        let description = Cell::default();
+        _ = T::deserialize(Probe { route: &route, wrappers: 0, description: &description });
+        let TypeDescription { is_option, is_enum, names } = description.get();
+        hashes.extend(is_option.then_some(name_hash(path, ValueKind::Zero)));
+        let contents =
+            if is_enum { &[ValueKind::Other, ValueKind::Zero, ValueKind::Null][..] } else { &[ValueKind::Other] };
         let repetitions = outer_types.iter().filter(|outer| **outer == names).count();
         for inner in names.iter().filter(|_| repetitions < REPETITIONS_MAX) {
             let path = extend_path(path, inner.as_bytes());
-            hashes.extend(contents.iter().map(|content| name(path, *content)));
+            hashes.extend(contents.iter().map(|content| name_hash(path, *content)));
             queue.push_back((path, [&route[..], &[*inner]].concat(), [&outer_types[..], &[names]].concat()));
         }
     }
@@ -60,7 +63,7 @@ pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
 
 /// Describes the type at the end of a route. A route is the list of field and variant names that leads to a type.
 #[derive(Clone, Copy, Default)]
-struct Found {
+struct TypeDescription {
     is_option: bool,
     is_enum: bool,
     names: Names,
@@ -71,7 +74,7 @@ struct Found {
 struct Probe<'a> {
     route: &'a [&'static str],
     wrappers: u8,
-    found: &'a Cell<Found>,
+    description: &'a Cell<TypeDescription>,
 }
 
 impl Probe<'_> {
@@ -79,13 +82,13 @@ impl Probe<'_> {
     /// deserialization with an error.
     fn enter(self, names: Names, is_enum: bool) -> Result<(&'static str, Self), Error> {
         let Some((name, route)) = self.route.split_first() else {
-            self.found.set(Found { is_enum, names, ..self.found.get() });
+            self.description.set(TypeDescription { is_enum, names, ..self.description.get() });
             return Err(de::Error::custom("found"));
         };
         Ok((name, Self { route, wrappers: 0, ..self }))
     }
 
-    fn unwrapped(self) -> Result<Self, Error> {
+    fn enter_wrapper(self) -> Result<Self, Error> {
         if self.wrappers == WRAPPERS_MAX {
             return Err(de::Error::custom("endless"));
         }
@@ -114,12 +117,12 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.found.set(Found { is_option: self.route.is_empty(), ..self.found.get() });
-        visitor.visit_some(self.unwrapped()?)
+        self.description.set(TypeDescription { is_option: self.route.is_empty(), ..self.description.get() });
+        visitor.visit_some(self.enter_wrapper()?)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_newtype_struct(self.unwrapped()?)
+        visitor.visit_newtype_struct(self.enter_wrapper()?)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -127,7 +130,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(SeqDeserializer::new(iter::repeat_n(self.unwrapped()?, length)))
+        visitor.visit_seq(SeqDeserializer::new(iter::repeat_n(self.enter_wrapper()?, length)))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, length: usize, visitor: V) -> Result<V::Value, Error> {

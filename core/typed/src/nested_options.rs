@@ -14,12 +14,12 @@ pub(crate) fn reject(value: &impl Serialize) -> Result<(), Error> {
 
 /// A serializer that visits a value and writes nothing.
 #[derive(Clone, Copy)]
-struct Visit {
+struct NestedOptionVisitor {
     is_in_some: bool,
 }
 
 /// The visitor for a value that is not directly inside a `Some`.
-const OUTSIDE: Visit = Visit { is_in_some: false };
+const OUTSIDE: NestedOptionVisitor = NestedOptionVisitor { is_in_some: false };
 
 macro_rules! accept {
     ($result:ty = $value:expr; $($method:ident($($type:ty),*))*) => {
@@ -33,7 +33,7 @@ macro_rules! accept {
 /// that precedes the value.
 macro_rules! containers {
     ($($trait:ident $($method:ident($($type:ty)?))*;)*) => {
-        $(impl ser::$trait for Visit {
+        $(impl ser::$trait for NestedOptionVisitor {
             type Ok = ();
             type Error = Error;
 
@@ -58,7 +58,7 @@ containers! {
     SerializeStructVariant serialize_field(Name);
 }
 
-impl Serializer for Visit {
+impl Serializer for NestedOptionVisitor {
     type Ok = ();
     type Error = Error;
     type SerializeSeq = Self;

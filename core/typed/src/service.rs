@@ -1,7 +1,8 @@
 //! Implements [`Service`] for any [`StateMachine`].
 //!
-//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and `pause_end`. A
-//! version above 1 comes first, so that an older binary reports the version as the problem, and not an unknown field.
+//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and
+//! `expiry_paused_until`. A version above 1 comes first, so that an older binary reports the version as the problem,
+//! and not an unknown field.
 //!
 //! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
 //! member whose state has a new field still agrees with the others during an upgrade.
@@ -58,13 +59,13 @@ pub struct Typed<M> {
     /// Caches [`StateMachine::deadline`], because the node needs it at every step.
     deadline: Option<Time>,
     /// Nothing expires before this time.
-    pause_end: Time,
+    expiry_paused_until: Time,
     /// Caches [`StateMachine::size`].
     size: u64,
     quota: u64,
     snapshot: Option<Snapshot<M>>,
     /// The chunks of a part that is being restored.
-    received: Vec<u8>,
+    received_chunks: Vec<u8>,
     /// The size of the last snapshot, as an estimate of the size of the state.
     snapshot_bytes: u64,
     failure: Option<String>,
@@ -83,7 +84,7 @@ struct Snapshot<M> {
     offset: usize,
     /// The total size of the parts so far.
     bytes: u64,
-    /// The contents of the last record: the revision, the hash and `pause_end`.
+    /// The contents of the last record: the revision, the hash and `expiry_paused_until`.
     end: [u64; 3],
 }
 
@@ -93,7 +94,7 @@ impl<M: StateMachine> Typed<M> {
         Self {
             state: initial.clone(),
             deadline: initial.deadline(),
-            pause_end: Time(1),
+            expiry_paused_until: Time(1),
             size: initial.size(),
             quota: u64::MAX,
             initial,
@@ -101,7 +102,7 @@ impl<M: StateMachine> Typed<M> {
             version: 1,
             hash: 0,
             snapshot: None,
-            received: Vec::new(),
+            received_chunks: Vec::new(),
             snapshot_bytes: 0,
             failure: None,
             on_failure: Arc::new(|_| ()),
@@ -141,7 +142,7 @@ impl<M: StateMachine> Typed<M> {
         Context { time: position.log_time, index: position.index, version: self.version }
     }
 
-    fn raise(&mut self, version: u32) {
+    fn raise_version(&mut self, version: u32) {
         self.version = self.version.max(version);
         if version > M::VERSION {
             self.fail(format!(
@@ -170,8 +171,8 @@ impl<M: StateMachine> Typed<M> {
 
     /// Loads the part that has been received. A part that does not fit `M` is recorded as a failure instead of being
     /// rejected, because the node would treat a rejection as corruption and replace the file.
-    fn load_received(&mut self) {
-        let part = mem::take(&mut self.received);
+    fn load_received_part(&mut self) {
+        let part = mem::take(&mut self.received_chunks);
         self.snapshot_bytes += part.len() as u64;
         if self.failure.is_none()
             && let Err(error) = self.state.load(&part)
@@ -207,7 +208,7 @@ impl<M: StateMachine> Service for Typed<M> {
                 self.advance(position);
             }
             Ok(Request::Raise(version)) => {
-                self.raise(version);
+                self.raise_version(version);
                 self.revision = self.revision.next();
             }
             Ok(_) => self.fail(format!("the entry at index {} is not a command", position.index)),
@@ -238,7 +239,7 @@ impl<M: StateMachine> Service for Typed<M> {
         }
     }
 
-    fn program(&self) -> Option<BinaryInfo> {
+    fn binary_info(&self) -> Option<BinaryInfo> {
         Some(BinaryInfo { version: M::VERSION, names: names_of::<M::Command>() })
     }
 
@@ -256,7 +257,7 @@ impl<M: StateMachine> Service for Typed<M> {
 
     fn snapshot_begin(&mut self) {
         let state = Some(self.state.clone());
-        let end = [self.revision.0, self.hash, self.pause_end.0];
+        let end = [self.revision.0, self.hash, self.expiry_paused_until.0];
         let version = Some(self.version).filter(|version| *version > 1);
         self.snapshot = Some(Snapshot { version, state, part: Vec::new(), offset: 0, bytes: 0, end });
     }
@@ -265,7 +266,7 @@ impl<M: StateMachine> Service for Typed<M> {
         if let Some(version) = self.snapshot.as_mut().and_then(|snapshot| snapshot.version.take()) {
             out.push(VERSION);
             out.extend(version.to_le_bytes());
-            return Captured::Taken;
+            return Captured::Returned;
         }
         let Some(mut snapshot) = self.snapshot.take() else { return Captured::End };
         if snapshot.offset == snapshot.part.len() {
@@ -282,7 +283,7 @@ impl<M: StateMachine> Service for Typed<M> {
                     self.snapshot_bytes = snapshot.bytes;
                     out.push(END);
                     out.extend(word_bytes(snapshot.end).as_flattened());
-                    return Captured::Taken;
+                    return Captured::Returned;
                 }
             }
             snapshot.bytes += snapshot.part.len() as u64;
@@ -291,7 +292,7 @@ impl<M: StateMachine> Service for Typed<M> {
         out.push(if end == snapshot.part.len() { LAST_CHUNK } else { CHUNK });
         out.extend(&snapshot.part[snapshot.offset..end]);
         self.snapshot = Some(Snapshot { offset: end, ..snapshot });
-        Captured::Taken
+        Captured::Returned
     }
 
     fn snapshot_end(&mut self) {
@@ -304,17 +305,17 @@ impl<M: StateMachine> Service for Typed<M> {
 
     fn restore(&mut self, part: &[u8]) -> bool {
         match part {
-            &[VERSION, a, b, c, d] => self.raise(u32::from_le_bytes([a, b, c, d])),
-            [CHUNK, bytes @ ..] => self.received.extend(bytes),
+            &[VERSION, a, b, c, d] => self.raise_version(u32::from_le_bytes([a, b, c, d])),
+            [CHUNK, bytes @ ..] => self.received_chunks.extend(bytes),
             [LAST_CHUNK, bytes @ ..] => {
-                self.received.extend(bytes);
-                self.load_received();
+                self.received_chunks.extend(bytes);
+                self.load_received_part();
             }
-            [END, words @ ..] if self.received.is_empty() => {
+            [END, words @ ..] if self.received_chunks.is_empty() => {
                 let ([revision, hash, pause_end], []) = words.as_chunks() else { return false };
                 self.revision = Revision(u64::from_le_bytes(*revision));
                 self.hash = u64::from_le_bytes(*hash);
-                self.pause_end = Time(u64::from_le_bytes(*pause_end));
+                self.expiry_paused_until = Time(u64::from_le_bytes(*pause_end));
                 if self.failure.is_none() {
                     self.deadline = self.state.deadline();
                     self.size = self.state.size();
@@ -336,7 +337,7 @@ impl<M> Watchable for Typed<M> {
         all.ok_or_else(|| RequestError::Invalid("this service has no keys to watch".into()))
     }
 
-    fn oldest(&self) -> Revision {
+    fn oldest_revision(&self) -> Revision {
         Revision(0)
     }
 
@@ -388,13 +389,13 @@ impl<M: StateMachine> Timed for Typed<M> {
             self.state.expire(&context);
             self.record_change(position.log_time.0, 0);
             if is_due(self) {
-                self.pause_end = position.log_time + OVERDUE_PAUSE;
+                self.expiry_paused_until = position.log_time + OVERDUE_PAUSE;
             }
         }
     }
 
     fn next_expiry(&self) -> Option<Time> {
-        self.deadline.map(|deadline| deadline.max(self.pause_end))
+        self.deadline.map(|deadline| deadline.max(self.expiry_paused_until))
     }
 
     /// Any command may set a deadline.

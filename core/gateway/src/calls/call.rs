@@ -4,7 +4,7 @@
 
 use super::{
     inbox::{CallEvent, Inbox},
-    state::{CallOutput, Shared},
+    state::{CallOutput, SharedCallState},
 };
 use crate::{
     error::{self, Error},
@@ -43,7 +43,7 @@ pub(super) const MESSAGE_WORK: Work = 4 * work::RESPONSE;
 
 /// The work of decoding a message, and encoding it in another form.
 pub(crate) const fn translation_work(bytes: usize) -> Work {
-    MESSAGE_WORK + 4 * work::copying(bytes)
+    MESSAGE_WORK + 4 * work::cost_of_copying(bytes)
 }
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
@@ -61,7 +61,7 @@ pub(crate) struct Call {
     /// started.
     pub(super) deadline: Time,
     pub(super) inbox: Rc<RefCell<Inbox>>,
-    pub(super) shared: Rc<RefCell<Shared>>,
+    pub(super) shared: Rc<RefCell<SharedCallState>>,
 }
 
 impl Call {
@@ -80,7 +80,7 @@ impl Call {
     }
 
     /// Reads the status of this member, as of the current iteration of the gateway.
-    pub fn with_member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+    pub fn with_member_status<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
         read(self.shared.borrow().member.as_ref().expect("calls start only after the member has started"))
     }
 
@@ -100,7 +100,7 @@ impl Call {
 
     /// The header of a reply. `revision` is the current revision.
     pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
-        self.with_member(|member| {
+        self.with_member_status(|member| {
             Some(ResponseHeader {
                 cluster_id: member.cluster_id(),
                 member_id: member_id(member.status.node),
@@ -112,7 +112,7 @@ impl Call {
 
     /// The header of a reply, with the latest revision that this member has applied.
     pub fn local_header(&self) -> Option<ResponseHeader> {
-        self.header(self.with_member(|member| member.status.revision))
+        self.header(self.with_member_status(|member| member.status.revision))
     }
 
     // ---- Work.
@@ -124,7 +124,7 @@ impl Call {
     }
 
     pub(super) fn poll_charge_work(&self, work: Work) -> Poll<()> {
-        let Shared { slice, limits, .. } = &mut *self.shared.borrow_mut();
+        let SharedCallState { slice, limits, .. } = &mut *self.shared.borrow_mut();
         if !std::mem::take(&mut slice.is_resumed) && slice.work + work > (limits.work_per_turn / SLICE_DIVISOR) as Work
         {
             slice.has_yielded = true;
@@ -137,7 +137,7 @@ impl Call {
     // ---- Receiving.
 
     /// Waits for the client's next message. Returns `None` after the last one.
-    pub async fn message(&self) -> Option<Bytes> {
+    pub async fn next_message(&self) -> Option<Bytes> {
         loop {
             match self.next_event(None).await {
                 CallEvent::Message(message) => return Some(message),
@@ -149,7 +149,7 @@ impl Call {
 
     /// Waits for the only message of a unary call, and counts it toward the call's memory until the call ends.
     pub async fn request(&self) -> Result<Bytes, Error> {
-        let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
+        let request = self.next_message().await.ok_or(error::MISSING_REQUEST)?;
         self.charge_request(request.len())?;
         Ok(request)
     }
@@ -157,7 +157,7 @@ impl Call {
     /// Replaces the JSON body in the inbox with the messages that the body contains.
     pub async fn decode_json(&self, method: &json::Method) -> Result<(), Error> {
         let body = self.request().await?;
-        let _end = self.message().await;
+        let _end = self.next_message().await;
         let elements = json::count_elements(&body);
         if elements > JSON_ELEMENTS_MAX {
             return Err(error::REQUEST_TOO_LARGE);
@@ -174,7 +174,7 @@ impl Call {
     pub fn charge_request(&self, bytes: usize) -> Result<(), Error> {
         if bytes > SMALL_REQUEST_BYTES {
             if self.inbox.borrow().memory.total() > self.limits().request_memory_max && !self.is_within_share() {
-                return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
+                return Err(error::TOO_MANY_REQUESTS.with_limit(Limit::ClientsMemory));
             }
             self.charge_memory(bytes);
             self.charge_tenant(bytes);
@@ -216,12 +216,12 @@ impl Call {
     pub async fn next_event(&self, deadline: Option<Time>) -> CallEvent {
         poll_fn(|_| {
             let inbox = &mut *self.inbox.borrow_mut();
-            if let Some(bytes) = inbox.next_size() {
+            if let Some(bytes) = inbox.next_event_size() {
                 return self
                     .poll_charge_work(translation_work(bytes))
                     .map(|()| inbox.pop().expect("an event has a size"));
             }
-            if deadline.is_some_and(|deadline| self.check_timer(deadline)) {
+            if deadline.is_some_and(|deadline| self.check_or_set_timer(deadline)) {
                 return Poll::Ready(CallEvent::Timeout);
             }
             Poll::Pending
@@ -232,21 +232,21 @@ impl Call {
     /// Waits for `duration`. Events that arrive meanwhile stay in the inbox.
     pub async fn sleep(&self, duration: Nanos) {
         let end = self.now() + duration;
-        poll_fn(|_| if self.check_timer(end) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|_| if self.check_or_set_timer(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     /// Whether `at` has passed. If not, sets a timer that polls this call at that time.
-    pub(super) fn check_timer(&self, at: Time) -> bool {
+    pub(super) fn check_or_set_timer(&self, due_at: Time) -> bool {
         let mut shared = self.shared.borrow_mut();
-        let is_due = shared.now >= at;
+        let is_due = shared.now >= due_at;
         if !is_due {
-            shared.timers.insert((at, self.id));
+            shared.timers.insert((due_at, self.id));
         }
         is_due
     }
 
     /// Takes the next event if it has already arrived and is a message. Never waits.
-    pub fn buffered_message(&self) -> Option<Bytes> {
+    pub fn take_buffered_message(&self) -> Option<Bytes> {
         self.inbox.borrow_mut().pop_message()
     }
 
@@ -279,20 +279,20 @@ impl Call {
         inbox.unread_bytes += part.len();
         inbox.has_had_effect = true;
         let shared = &mut *self.shared.borrow_mut();
-        shared.slice.work += MESSAGE_WORK + work::copying(part.len());
+        shared.slice.work += MESSAGE_WORK + work::cost_of_copying(part.len());
         shared.outputs.push(CallOutput::Message(self.id, part));
     }
 
     /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.
     pub async fn send(&self, message: &impl Message) {
-        self.send_with(message, Vec::new()).await;
+        self.send_with_encoded_fields(message, Vec::new()).await;
     }
 
     /// Like [`Call::send`], for a message that consists of `head` followed by the already encoded `fields`.
-    pub async fn send_with(&self, head: &impl Message, fields: Vec<Bytes>) {
+    pub async fn send_with_encoded_fields(&self, head: &impl Message, fields: Vec<Bytes>) {
         let length = head.encoded_len() + fields.iter().map(Bytes::len).sum::<usize>();
         if self.inbox.borrow().has_backpressure() {
-            self.record_limit("unread_bytes_max", true);
+            self.record_limit_if("unread_bytes_max", true);
             self.charge_memory(length);
             self.wait_for_capacity().await;
             self.release_memory(length);
@@ -323,7 +323,7 @@ impl Call {
     }
 
     /// Records that the limit `name` was reached, if `is_reached` is set. Returns `is_reached`.
-    pub fn record_limit(&self, name: &'static str, is_reached: bool) -> bool {
+    pub fn record_limit_if(&self, name: &'static str, is_reached: bool) -> bool {
         self.shared.borrow().reached_limits.record(name, is_reached)
     }
 
@@ -336,7 +336,7 @@ impl Call {
     pub fn charge_reply(&self, bytes: usize) -> Result<(), Error> {
         self.charge_memory(bytes);
         let limit = self.limits().reply_bytes_max;
-        let is_too_long = self.record_limit("reply_bytes_max", self.inbox.borrow().memory.bytes > limit);
+        let is_too_long = self.record_limit_if("reply_bytes_max", self.inbox.borrow().memory.bytes > limit);
         if is_too_long { Err(Error::reply_too_long(Limit::ClientsMemory, limit)) } else { Ok(()) }
     }
 

@@ -44,7 +44,7 @@ pub(crate) enum AuthRequirement {
 pub(super) struct CachedToken {
     user: String,
     version: u64,
-    until: Time,
+    valid_until: Time,
     revision: u64,
 }
 
@@ -67,7 +67,7 @@ fn decode_basic(encoded: &str) -> Option<Credentials> {
 
 impl Call {
     pub fn auth_status(&self) -> AuthStatus {
-        self.with_member(|member| member.auth)
+        self.with_member_status(|member| member.auth)
     }
 
     /// Authenticates the call with `credentials`, and checks that the caller satisfies `need`.
@@ -108,20 +108,20 @@ impl Call {
         shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
         let has_capacity = shared.calls.has_capacity(tenant, shared.limits.calls_max);
         shared.calls.add(tenant, 1);
-        if has_capacity { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
+        if has_capacity { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.with_limit(Limit::CallsMax)) }
     }
 
     /// Checks that the caller may perform `read`. If this member's own state denies it, the check is repeated with a
     /// linearizable read, because this member may not have applied a recently granted permission yet.
     pub async fn authorize(&self, read: Bytes) -> Result<(), Error> {
         match self.execute(STALE, read.clone()).await {
-            Err(error) if error.is_denial() => self.read_recent(read).await.map(drop),
+            Err(error) if error.is_denial() => self.read_with_local_fallback(read).await.map(drop),
             result => result.map(drop),
         }
     }
 
     /// Reads linearizably, and falls back to a local read if no leader is reachable.
-    async fn read_recent(&self, read: Bytes) -> Result<Bytes, Error> {
+    async fn read_with_local_fallback(&self, read: Bytes) -> Result<Bytes, Error> {
         match self.execute_or_read_locally(LINEARIZABLE, read.clone()).await {
             Err(error) if error.kind == error::Kind::Learner => self.execute(STALE, read).await,
             result => result,
@@ -136,24 +136,24 @@ impl Call {
             None => self.identify_by_token(strip_scheme(header, "Bearer").unwrap_or(header)).await,
             Some(_) if !self.auth_status().is_enabled => Ok(self.caller.clone()),
             Some(Some(credentials)) => self.log_in(&credentials).await,
-            Some(None) => Ok(self.caller.rejected()),
+            Some(None) => Ok(self.caller.with_rejected_credentials()),
         }
     }
 
     /// Resolves a user name and password to a caller. A correct password is verified locally, without a quorum.
     pub async fn log_in(&self, credentials: &Credentials) -> Result<Caller, Error> {
-        let version = self.verify(credentials, &[false, true]).await?;
+        let version = self.verify_password(credentials, &[false, true]).await?;
         Ok(self.caller_as(version.map(|version| (&*credentials.user, version))))
     }
 
     fn caller_as(&self, user: Option<(&str, u64)>) -> Caller {
-        let logged_in = user.and_then(|(name, version)| self.caller.logged_in(name, version).ok());
-        logged_in.unwrap_or_else(|| self.caller.rejected())
+        let logged_in = user.and_then(|(name, version)| self.caller.with_login(name, version).ok());
+        logged_in.unwrap_or_else(|| self.caller.with_rejected_credentials())
     }
 
     /// Returns the password's version if the password is correct. Each element of `attempts` stands for one attempt,
     /// and says how that attempt reads the stored hash: linearizably for `true`, locally for `false`.
-    async fn verify(&self, credentials: &Credentials, attempts: &[bool]) -> Result<Option<u64>, Error> {
+    async fn verify_password(&self, credentials: &Credentials, attempts: &[bool]) -> Result<Option<u64>, Error> {
         let Credentials { user: name, password } = credentials;
         self.check_password_transport_and_length(password)?;
         if Caller::check_user(name).is_err() {
@@ -171,7 +171,7 @@ impl Call {
             let is_new_version = last_tried_version.replace(version) != Some(version);
             let job = PasswordJob::Verify { password: password.clone(), hash };
             fingerprint = job.fingerprint(Tenant::of_user(name));
-            if is_new_version && self.run_job(Tenant::of_user(name), job).await?.is_some() {
+            if is_new_version && self.run_password_job(Tenant::of_user(name), job).await?.is_some() {
                 return Ok(Some(version));
             }
         }
@@ -196,13 +196,13 @@ impl Call {
         let is_auth_disabled = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
         if !self.auth_status().is_enabled {
             // This member may lag, so confirm with a fresh read. A denial implies that authentication is enabled.
-            match self.read_recent(AuthRequest::Status.to_bytes()).await {
-                Ok(reply) if is_auth_disabled(auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
+            match self.read_with_local_fallback(AuthRequest::Status.to_bytes()).await {
+                Ok(reply) if is_auth_disabled(decode_auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
                 Err(error) if !error.is_denial() => return Err(error),
                 _ => {}
             }
         }
-        let version = self.verify(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
+        let version = self.verify_password(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
         let caller = self.caller_as(Some((&credentials.user, version)));
         // This read makes the login count against the user's rate limit. The write below does not count, because the
         // member sends it under its own identity.
@@ -216,14 +216,14 @@ impl Call {
             && self.read_as_member(AuthRequest::TokenTtl, false).await? != Ok(AuthReply::TokenTtl(ttl))
         {
             let request = AuthRequest::SetTokenTtl(ttl).to_bytes();
-            auth_reply(&self.as_member().execute(ExecutionMode::Write, request).await?.1)??;
+            decode_auth_reply(&self.as_member().execute(ExecutionMode::Write, request).await?.1)??;
         }
         let mut secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
         if let Some(TokenTtl::Fixed(ttl, _)) = token_ttl {
-            secret += &format!("-{}", self.with_member(|member| member.unix_ns).saturating_add(ttl.0));
+            secret += &format!("-{}", self.with_member_status(|member| member.unix_ns).saturating_add(ttl.0));
         }
         let request = AuthRequest::IssueToken { name: &credentials.user, version, hash: self.token_hash(&secret) };
-        match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
+        match decode_auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
             AuthReply::Issued(Index(index)) => {
                 tracing::info!(target: "audit", %caller, "logged in");
                 Ok(format!("{secret}.{index}"))
@@ -245,27 +245,34 @@ impl Call {
     /// valid for at least half of its TTL after each use.
     async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
-        let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
+        let Some((secret, index)) = parts else { return Ok(self.caller.with_rejected_credentials()) };
         let fixed_expiry = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
         let has_expired = match fixed_expiry {
-            Some(end) => self.with_member(|member| member.unix_ns) >= end,
+            Some(end) => self.with_member_status(|member| member.unix_ns) >= end,
             None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(..))),
         };
         if has_expired {
-            return Ok(self.caller.rejected());
+            return Ok(self.caller.with_rejected_credentials());
         }
         let hash = self.token_hash(secret);
         let (revision, now, applied) =
-            self.with_member(|member| (member.auth.revision, member.status.log_time, member.status.applied));
-        if let Some(cached) =
-            self.shared.borrow().tokens.get(&hash).filter(|cached| cached.revision == revision && now < cached.until)
+            self.with_member_status(|member| (member.auth.revision, member.status.log_time, member.status.applied));
+        if let Some(cached) = self
+            .shared
+            .borrow()
+            .tokens
+            .get(&hash)
+            .filter(|cached| cached.revision == revision && now < cached.valid_until)
         {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
         // If this member has not applied the token's log entry yet, a local read would reject a valid token.
         let mode = if index > applied { LINEARIZABLE } else { STALE };
-        let reply = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
-        let Ok(AuthReply::Token { user, version, end, ttl }) = reply else { return Ok(self.caller.rejected()) };
+        let reply =
+            decode_auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
+        let Ok(AuthReply::Token { user, version, end, ttl }) = reply else {
+            return Ok(self.caller.with_rejected_credentials());
+        };
         let cache_ttl = Nanos(ttl.0 / CACHE_TTL_DIVISOR);
         // The cache entry stays valid until log time advances, and log time may stand still for a whole tick interval.
         // So the renewal comes one tick interval earlier.
@@ -279,14 +286,14 @@ impl Call {
         if tokens.len() == CACHED_TOKENS_MAX {
             tokens.pop_first();
         }
-        tokens.insert(hash, CachedToken { user, version, until: end.min(now + cache_ttl), revision });
+        tokens.insert(hash, CachedToken { user, version, valid_until: end.min(now + cache_ttl), revision });
         Ok(caller)
     }
 
     pub async fn hash_password(&self, password: String) -> Result<String, Error> {
         self.check_password_transport_and_length(&password)?;
         let job = PasswordJob::Hash { password };
-        self.run_job(self.caller.borrowed().tenant(), job).await?.ok_or(error::UNEXPECTED_REPLY)
+        self.run_password_job(self.caller.borrowed().tenant(), job).await?.ok_or(error::UNEXPECTED_REPLY)
     }
 
     fn check_password_transport_and_length(&self, password: &str) -> Result<(), Error> {
@@ -297,10 +304,10 @@ impl Call {
     }
 
     /// Runs a password job, and waits for its result: the hash, or `None` if the password is wrong.
-    async fn run_job(&self, tenant: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
+    async fn run_password_job(&self, tenant: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
         let address = self.caller.borrowed().address().map(|address| address.ip());
         let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, (address, tenant), job));
-        match self.completion(request).await {
+        match self.wait_for_completion(request).await {
             Completion::Password(result) => result,
             _ => Err(error::UNEXPECTED_REPLY),
         }
@@ -313,8 +320,8 @@ impl Call {
     ) -> Result<Result<AuthReply, AuthError>, Error> {
         let member = self.as_member();
         let read = request.to_bytes();
-        auth_reply(&if is_linearizable {
-            member.read_recent(read).await?
+        decode_auth_reply(&if is_linearizable {
+            member.read_with_local_fallback(read).await?
         } else {
             member.execute(STALE, read).await?.1
         })
@@ -332,6 +339,6 @@ impl Call {
 
 /// Decodes the reply to an auth request. A retried request gets only a placeholder if its session no longer caches the
 /// original reply. This function turns the placeholder into a timeout error.
-pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
+pub(crate) fn decode_auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
     AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
 }

@@ -70,12 +70,12 @@ impl Completion {
 
 /// Bytes buffered by one call. They count toward the total of all calls until the call is dropped.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct CallMemory {
     pub bytes: usize,
     total: Rc<Cell<usize>>,
 }
 
-impl Memory {
+impl CallMemory {
     /// Bytes buffered by all calls.
     pub fn total(&self) -> usize {
         self.total.get()
@@ -92,7 +92,7 @@ impl Memory {
     }
 }
 
-impl Drop for Memory {
+impl Drop for CallMemory {
     fn drop(&mut self) {
         self.remove(self.bytes);
     }
@@ -107,7 +107,7 @@ pub(super) struct Inbox {
     /// only when metrics need them, and only once for each entry.
     store_event_counts: VecDeque<u32>,
     pub completions: Vec<(RequestId, Completion)>,
-    pub memory: Memory,
+    pub memory: CallMemory,
     /// The part of `memory` that counts against the share of the tenant.
     pub reserved_bytes: usize,
     /// Bytes of the messages among `events`.
@@ -134,7 +134,7 @@ pub(super) struct Inbox {
 impl Inbox {
     /// `total` counts the memory of all calls.
     pub fn new(total: Rc<Cell<usize>>, unread_bytes_max: usize) -> Self {
-        Self { memory: Memory { bytes: 0, total }, unread_bytes_max, ..Self::default() }
+        Self { memory: CallMemory { bytes: 0, total }, unread_bytes_max, ..Self::default() }
     }
 
     pub fn push(&mut self, event: CallEvent) {
@@ -151,7 +151,7 @@ impl Inbox {
     }
 
     /// Makes `message` the next event.
-    pub fn put_back(&mut self, message: Bytes) {
+    pub fn put_back_message(&mut self, message: Bytes) {
         self.push(CallEvent::Message(message));
         self.events.rotate_right(1);
     }
@@ -164,7 +164,7 @@ impl Inbox {
         self.events.len()
     }
 
-    pub fn next_size(&self) -> Option<usize> {
+    pub fn next_event_size(&self) -> Option<usize> {
         self.events.front().map(CallEvent::size)
     }
 

@@ -21,11 +21,11 @@ mod state;
 mod unavailable;
 
 pub(crate) use call::{Call, translation_work};
-pub(crate) use identity::{AuthRequirement, auth_reply, credentials_of};
+pub(crate) use identity::{AuthRequirement, credentials_of, decode_auth_reply};
 pub(crate) use inbox::CallEvent;
 pub(crate) use injection::Injector;
 pub use injection::Traffic;
-pub(crate) use long_replies::LongReply;
+pub(crate) use long_replies::LongReplyPermit;
 pub use requests::REQUEST_TIMEOUT;
 pub(crate) use state::CallOutput;
 
@@ -51,7 +51,7 @@ use iosdb_core::{
     work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
-use state::{LEADER_CHECK_INTERVAL, Recipient, Shared, Slice};
+use state::{LEADER_CHECK_INTERVAL, PollWork, Recipient, SharedCallState};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -75,7 +75,7 @@ struct Task {
 
 /// All calls that are being served.
 pub(crate) struct Calls {
-    shared: Rc<RefCell<Shared>>,
+    shared: Rc<RefCell<SharedCallState>>,
     tasks: BTreeMap<CallId, Task>,
     ready: FairQueue<CallId>,
     last_call: CallId,
@@ -93,7 +93,7 @@ pub(crate) struct Calls {
 impl Calls {
     pub fn new(scheme: &'static str, limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
         Self {
-            shared: Rc::new(RefCell::new(Shared::new(scheme, limits, reached_limits, seed))),
+            shared: Rc::new(RefCell::new(SharedCallState::new(scheme, limits, reached_limits, seed))),
             tasks: BTreeMap::new(),
             ready: FairQueue::default(),
             last_call: CallId::default(),
@@ -125,7 +125,7 @@ impl Calls {
     }
 
     /// Number of calls that count against this caller's fair share.
-    pub fn count_of(&self, caller: &Caller) -> usize {
+    pub fn call_count_of(&self, caller: &Caller) -> usize {
         self.shared.borrow().calls.of(caller.borrowed().tenant())
     }
 
@@ -171,7 +171,7 @@ impl Calls {
     }
 
     pub fn take_password_job(&mut self) -> Option<PasswordJob> {
-        self.shared.borrow_mut().passwords.started.pop_front()
+        self.shared.borrow_mut().passwords.untaken_jobs.pop_front()
     }
 
     pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {
@@ -220,7 +220,7 @@ impl Calls {
         let due: Vec<_> = shared.timers.extract_if(..=(now, self.last_call), |_| true).collect();
         drop(shared);
         due.into_iter().for_each(|(_, call)| self.wake(call));
-        if self.announcement_due().is_some_and(|due| due <= now) {
+        if self.unavailability_wakeup().is_some_and(|due| due <= now) {
             self.announced_unavailability = self.unavailable_since();
             self.wake_all();
         }
@@ -240,7 +240,7 @@ impl Calls {
 
     /// When to wake the calls that were already waiting when the member became unavailable. From then on, each of them
     /// sets its own timer for its [rejection](unavailable).
-    fn announcement_due(&self) -> Option<Time> {
+    fn unavailability_wakeup(&self) -> Option<Time> {
         let since = self.unavailable_since()?;
         (self.announced_unavailability != Some(since)).then_some(since + unavailable::GO_CLIENT_GRACE)
     }
@@ -251,7 +251,7 @@ impl Calls {
         let compaction = self.compactor.as_ref().map(Compactor::deadline);
         [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
-            .chain([shared.passwords.deadline, self.announcement_due()])
+            .chain([shared.passwords.deadline, self.unavailability_wakeup()])
             .flatten()
             .min()
     }
@@ -262,9 +262,9 @@ impl Calls {
         self.deliver_completions();
         while let Some(call) = self.ready.pop_front_if(|_| *budget > 0) {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
-            self.shared.borrow_mut().slice = Slice { is_resumed: task.has_yielded, ..Slice::default() };
+            self.shared.borrow_mut().slice = PollWork { is_resumed: task.has_yielded, ..PollWork::default() };
             let polled = task.future.as_mut().poll(context);
-            let Slice { work, has_yielded, .. } = self.shared.borrow().slice;
+            let PollWork { work, has_yielded, .. } = self.shared.borrow().slice;
             let tenant = task.inbox.borrow().tenant;
             task.is_ready = false;
             task.has_yielded = has_yielded;
@@ -273,7 +273,7 @@ impl Calls {
             } else if let shared = &mut *self.shared.borrow_mut()
                 && let Some(open) = task.inbox.borrow_mut().update_watch_flow(shared.limits.unread_bytes_max)
             {
-                shared.sessions.notify(Input::FlowControl { connection: watch_connection(call), open });
+                shared.sessions.queue_input(Input::FlowControl { connection: watch_connection(call), open });
             }
             if has_yielded {
                 self.wake(call);
@@ -352,7 +352,7 @@ impl Calls {
         task.inbox.borrow_mut().push(event);
         let is_overflowing = task.inbox.borrow().message_bytes > self.shared.borrow().limits.inbox_bytes_max;
         if self.shared.borrow().reached_limits.record("inbox_bytes_max", is_overflowing) {
-            return self.end(call, Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory)));
+            return self.end(call, Err(error::TOO_MANY_REQUESTS.with_limit(Limit::ClientsMemory)));
         }
         self.wake(call);
     }
@@ -385,7 +385,7 @@ impl Calls {
         let shared = &mut *self.shared.borrow_mut();
         watches.iter().for_each(|watch| _ = shared.recipients.remove(watch));
         if has_watch_connection {
-            shared.sessions.notify(Input::ClientClosed { connection: watch_connection(call) });
+            shared.sessions.queue_input(Input::ClientClosed { connection: watch_connection(call) });
         }
     }
 
@@ -440,11 +440,11 @@ impl Calls {
         self.shared.borrow_mut().sessions.take_inputs(node);
     }
 
-    pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
+    pub fn on_node_close(&mut self, now: Time, connection: ConnectionId) {
         self.shared.borrow_mut().sessions.handle_close(now, connection);
     }
 
-    pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
+    pub fn on_node_response(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
         if belongs_to_session(connection) {
             return self.shared.borrow_mut().sessions.receive(now, connection, response);
         }
@@ -479,12 +479,12 @@ impl Calls {
             }
             (Some(Recipient::UnauthenticatedWrite(id)), Completion::Store(outcome)) => {
                 // If the read was not denied, authentication has just been turned off, and a retry will succeed.
-                let reason = if let Outcome::NotDone { why: reason } = outcome {
+                let reason = if let Outcome::NotDone { reason } = outcome {
                     reason
                 } else {
                     WhyNotDone::Refused(Rejection::NotReady)
                 };
-                shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why: reason }));
+                shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { reason }));
             }
             (Some(Recipient::Compactor), Completion::Store(outcome)) => {
                 let has_compacted = error::result_of(outcome)

@@ -3,7 +3,7 @@
 use super::{
     call::{Call, MESSAGE_WORK, translation_work},
     inbox::Completion,
-    state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, Shared},
+    state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, SharedCallState},
 };
 use crate::{
     code::Code,
@@ -30,7 +30,7 @@ pub const REQUEST_TIMEOUT: Nanos = Nanos::secs(7);
 /// is needed because a request may stay in its session after its caller has disconnected.
 const REQUEST_TIMEOUT_MAX: Nanos = Nanos::secs(60);
 
-fn read_only() -> Error {
+fn read_only_error() -> Error {
     Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
 }
 
@@ -46,7 +46,7 @@ impl Drop for AbandonOnDrop<'_> {
     }
 }
 
-impl Shared {
+impl SharedCallState {
     /// The timeout of a request whose caller is willing to wait for `caller_timeout`. The caller's timeout is honored
     /// only while this member has a leader, so that the caller of a partitioned member has time left to try another
     /// member.
@@ -86,11 +86,11 @@ impl Call {
         let mut execution = pin!(self.execute(execution_mode, payload.clone()));
         let mut check_at = Time::ZERO;
         let executed = poll_fn(|context| {
-            if self.with_member(|member| member.status.leader.is_none()) {
+            if self.with_member_status(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
             }
-            // Schedule the next check for a leader: `check_timer` sets a timer when it returns false.
-            while self.check_timer(check_at) {
+            // Schedule the next check for a leader: `check_or_set_timer` sets a timer when it returns false.
+            while self.check_or_set_timer(check_at) {
                 check_at = self.now() + LEADER_CHECK_INTERVAL;
             }
             execution.as_mut().poll(context).map(Some)
@@ -123,9 +123,9 @@ impl Call {
         let execution_mode = match execution_mode {
             _ if !self.is_stale => execution_mode,
             ExecutionMode::Read(_) => ExecutionMode::Read(ReadMode::Stale),
-            _ => return Err(read_only()),
+            _ => return Err(read_only_error()),
         };
-        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
+        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member_status(MemberStatus::is_learner) {
             return Err(self.learner_rejection().await);
         }
         let deadline = self.request_deadline();
@@ -140,7 +140,7 @@ impl Call {
             return Err(error::UNEXPECTED_REPLY);
         };
         match (&outcome, rejection) {
-            (Outcome::NotDone { why: WhyNotDone::Deadline { .. } }, Some(rejection)) => return Err(rejection),
+            (Outcome::NotDone { reason: WhyNotDone::Deadline { .. } }, Some(rejection)) => return Err(rejection),
             (Outcome::NotDone { .. }, _) => {}
             _ => self.inbox.borrow_mut().has_had_effect |= execution_mode == ExecutionMode::Write,
         }
@@ -170,19 +170,19 @@ impl Call {
     /// Sends a request to the node without a session, and waits for the response. The function `request` builds the
     /// request from a tag, the number that matches the response to the request.
     pub async fn query_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
-        let send = |shared: &mut Shared, id: RequestId| {
-            shared.sessions.send(DIRECT_CONNECTION, request(id.0).by(self.caller.clone()));
+        let send = |shared: &mut SharedCallState, id: RequestId| {
+            shared.sessions.send(DIRECT_CONNECTION, request(id.0).with_caller(self.caller.clone()));
         };
-        match self.completion(self.start_request(send)).await {
+        match self.wait_for_completion(self.start_request(send)).await {
             Completion::Node(response) => Ok(response),
             _ => Err(error::UNEXPECTED_REPLY),
         }
     }
 
     /// Like [`Call::query_node`], for a request that changes the cluster.
-    pub async fn change_cluster(&self, request: Admin) -> Result<ClientResponse, Error> {
+    pub async fn request_cluster_change(&self, request: Admin) -> Result<ClientResponse, Error> {
         if self.is_stale {
-            return Err(read_only());
+            return Err(read_only_error());
         }
         self.inbox.borrow_mut().has_had_effect = true;
         self.query_node(|tag| ClientRequest::new(tag, request)).await
@@ -191,14 +191,15 @@ impl Call {
     /// Whether the driver would report success for `/readyz`.
     pub async fn check_readiness(&self) -> bool {
         let request = self.start_request(|shared, id| shared.outputs.push(CallOutput::CheckReadiness(id)));
-        matches!(self.completion(request).await, Completion::Readiness(true))
+        matches!(self.wait_for_completion(request).await, Completion::Readiness(true))
     }
 
     /// Opens a watch at this member. [`Call::next_event`] returns its events. After sending `credit` bytes of events,
     /// the member pauses the watch until [`Call::add_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.start_request(|shared, id| {
-            let request = ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone());
+            let request =
+                ClientRequest::new(id.0, Body::Watch { from, credit, payload }).with_caller(self.caller.clone());
             shared.sessions.send(watch_connection(self.id), request);
         });
         let inbox = &mut *self.inbox.borrow_mut();
@@ -224,7 +225,7 @@ impl Call {
     }
 
     /// Sends a request, and routes its responses to this call.
-    pub(super) fn start_request(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
+    pub(super) fn start_request(&self, send: impl FnOnce(&mut SharedCallState, RequestId)) -> RequestId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.new_request(Recipient::Call(self.id));
         shared.slice.work += MESSAGE_WORK;
@@ -232,7 +233,7 @@ impl Call {
         id
     }
 
-    pub(super) async fn completion(&self, request: RequestId) -> Completion {
+    pub(super) async fn wait_for_completion(&self, request: RequestId) -> Completion {
         poll_fn(|_| self.poll_completion(request)).await
     }
 

@@ -1,13 +1,13 @@
 //! The state that all calls share with their scheduler.
 
-use super::{identity::CachedToken, injection::Traffic, long_replies::LongReplies};
+use super::{identity::CachedToken, injection::Traffic, long_replies::LongReplyPermits};
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
     passwords::Passwords,
     sessions::Sessions,
-    shared_events::SharedEvents,
+    shared_events::EncodedEventCache,
     status::MemberStatus,
     transport::ReplyPart,
     version::Version,
@@ -48,7 +48,7 @@ pub(super) enum Recipient {
 
 /// The work accounting for one poll of a call.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Slice {
+pub(super) struct PollWork {
     pub work: Work,
     /// The call yielded before its next unit of work, so that unit is now allowed whatever its size.
     pub is_resumed: bool,
@@ -56,7 +56,7 @@ pub(super) struct Slice {
     pub has_yielded: bool,
 }
 
-pub(super) struct Shared {
+pub(super) struct SharedCallState {
     pub now: Time,
     /// The scheme of the members' URLs for etcd clients.
     pub scheme: &'static str,
@@ -73,21 +73,21 @@ pub(super) struct Shared {
     /// The bytes that the calls of each tenant have reserved for large requests and replies.
     pub reserved_bytes: Shares,
     pub nested_operations: [u64; 3],
-    pub slice: Slice,
+    pub slice: PollWork,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
     pub timers: BTreeSet<(Time, CallId)>,
     pub outputs: Vec<CallOutput>,
-    pub long_replies: LongReplies,
-    pub events: SharedEvents,
+    pub long_replies: LongReplyPermits,
+    pub events: EncodedEventCache,
     pub passwords: Passwords,
     pub tokens: BTreeMap<TokenHash, CachedToken>,
     /// The certificate names that are known to belong to users, each with the auth revision at which it was checked.
     pub certified_users: BTreeMap<String, u64>,
 }
 
-impl Shared {
+impl SharedCallState {
     pub fn new(scheme: &'static str, limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
         Self {
             now: Time::ZERO,
@@ -102,13 +102,13 @@ impl Shared {
             calls: Shares::default(),
             reserved_bytes: Shares::default(),
             nested_operations: [0; 3],
-            slice: Slice::default(),
+            slice: PollWork::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
-            long_replies: LongReplies::default(),
-            events: SharedEvents::default(),
+            long_replies: LongReplyPermits::default(),
+            events: EncodedEventCache::default(),
             passwords: Passwords::default(),
             tokens: BTreeMap::new(),
             certified_users: BTreeMap::new(),

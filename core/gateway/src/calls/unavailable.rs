@@ -45,7 +45,7 @@ const CATCH_UP_POLL_INTERVAL: Nanos = Nanos::millis(20);
 
 impl Call {
     fn unavailability(&self) -> Option<Unavailability> {
-        self.with_member(|member| member.unavailability)
+        self.with_member_status(|member| member.unavailability)
     }
 
     fn grace_period(&self) -> Nanos {
@@ -79,7 +79,7 @@ impl Call {
         }
         let Unavailability { reason, since, .. } = self.unavailability()?;
         let delay = self.rejection_delay(reason);
-        if !self.check_timer((since + self.grace_period()).max(waiting_since + delay)) {
+        if !self.check_or_set_timer((since + self.grace_period()).max(waiting_since + delay)) {
             return None;
         }
         Some(self.options.rejection(match reason {
@@ -142,7 +142,7 @@ impl Call {
             let result = request.as_mut().poll(context);
             if result.is_pending()
                 && let Some(Unavailability { since, .. }) = self.unavailability()
-                && self.check_timer(give_up_at.max(since + self.grace_period()))
+                && self.check_or_set_timer(give_up_at.max(since + self.grace_period()))
             {
                 return Poll::Ready(Err(error::TIMED_OUT));
             }

@@ -16,7 +16,7 @@ use std::{
 
 /// The authentication state of an etcd database.
 #[derive(Default)]
-pub struct Access {
+pub struct AuthState {
     pub is_enabled: bool,
     pub users: BTreeMap<String, Account>,
     pub roles: BTreeMap<String, Vec<Permission>>,
@@ -27,7 +27,7 @@ pub struct Account {
     pub roles: Vec<String>,
 }
 
-impl Access {
+impl AuthState {
     pub(super) fn read(file: &mut Reader<impl Read + Seek>) -> Result<Self, DatabaseError> {
         let is_enabled = file.get(AUTH, AUTH_ENABLED)?.is_some_and(|flag| flag != [0]);
         let mut users = BTreeMap::new();

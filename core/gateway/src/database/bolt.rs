@@ -17,9 +17,9 @@ use std::io::{Read, Seek, SeekFrom};
 /// The magic number in the low 32 bits, and the format version in the high 32 bits.
 const MAGIC: u64 = 2 << 32 | 0xED0C_DAED;
 /// The length of a page's header, of an element, and of a bucket.
-const HEADER: usize = 16;
+const HEADER_BYTES: usize = 16;
 /// The number of bytes that [`is_database`] needs.
-pub const MAGIC_END: usize = HEADER + 8;
+pub const MAGIC_END: usize = HEADER_BYTES + 8;
 const META_BYTES: usize = 56;
 const BRANCH: u32 = 1;
 const LEAF: u32 = 2;
@@ -38,7 +38,7 @@ const INVALID_PAGE: DatabaseError = DatabaseError::Corrupted("a page is invalid"
 
 /// Whether a file that begins with these bytes is a database or a snapshot of etcd.
 pub fn is_database(start: &[u8]) -> bool {
-    start.get(HEADER..MAGIC_END) == Some(&MAGIC.to_le_bytes())
+    start.get(HEADER_BYTES..MAGIC_END) == Some(&MAGIC.to_le_bytes())
 }
 
 /// The 64-bit FNV-1a hash, which is the checksum of a meta page.
@@ -57,18 +57,18 @@ struct Meta {
 
 impl Meta {
     fn read(file: &mut (impl Read + Seek), offset: u64) -> Result<Self, DatabaseError> {
-        let mut page = [0; HEADER + META_BYTES + 8];
+        let mut page = [0; HEADER_BYTES + META_BYTES + 8];
         file.seek(SeekFrom::Start(offset))?;
         file.read_exact(&mut page)?;
         let [_, _, magic, size, root, _, _, pages, transaction, checksum] =
             std::array::from_fn(|word| u64::from_le_bytes(page.as_chunks().0[word]));
         let page_bytes = u64::from(size as u32);
-        let is_valid = magic == MAGIC && checksum == fnv(&page[HEADER..][..META_BYTES]) && page_bytes >= 512;
+        let is_valid = magic == MAGIC && checksum == fnv(&page[HEADER_BYTES..][..META_BYTES]) && page_bytes >= 512;
         is_valid.then_some(Self { page_bytes, root, pages, transaction }).ok_or(INVALID_PAGE)
     }
 }
 
-type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<(), DatabaseError>;
+type RowVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<(), DatabaseError>;
 
 /// Reads a bbolt file one node at a time.
 pub struct Reader<F> {
@@ -95,11 +95,11 @@ impl<F: Read + Seek> Reader<F> {
     }
 
     /// Visits the rows of a bucket in order. Returns whether the bucket exists.
-    pub fn scan(&mut self, name: &str, visit: Visit<'_>) -> Result<bool, DatabaseError> {
+    pub fn scan(&mut self, name: &str, visit: RowVisitor<'_>) -> Result<bool, DatabaseError> {
         let mut bucket = None;
         let mut previous = Vec::new();
         self.page_budget = self.meta.pages;
-        self.walk(self.meta.root, 0, &mut find(name.as_bytes(), &mut bucket))?;
+        self.walk(self.meta.root, 0, &mut value_finder(name.as_bytes(), &mut bucket))?;
         let Some(bucket) = bucket else { return Ok(false) };
         let mut in_order = |key: &[u8], value: &[u8]| {
             if *key <= *previous {
@@ -108,7 +108,7 @@ impl<F: Read + Seek> Reader<F> {
             key.clone_into(&mut previous);
             visit(key, value)
         };
-        match Cursor::new(&bucket).u64().zip(bucket.get(HEADER..)).ok_or(INVALID_PAGE)? {
+        match Cursor::new(&bucket).u64().zip(bucket.get(HEADER_BYTES..)).ok_or(INVALID_PAGE)? {
             (0, page) if visit_node(page, &mut in_order)?.is_empty() => Ok(true),
             (root, _) => self.walk(root, 0, &mut in_order).map(|()| true),
         }
@@ -117,11 +117,11 @@ impl<F: Read + Seek> Reader<F> {
     /// Returns the value of `key`. This scans the whole bucket.
     pub fn get(&mut self, bucket: &str, key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {
         let mut value = None;
-        self.scan(bucket, &mut find(key, &mut value))?;
+        self.scan(bucket, &mut value_finder(key, &mut value))?;
         Ok(value)
     }
 
-    fn walk(&mut self, id: u64, depth: usize, visit: Visit<'_>) -> Result<(), DatabaseError> {
+    fn walk(&mut self, id: u64, depth: usize, visit: RowVisitor<'_>) -> Result<(), DatabaseError> {
         if id >= self.meta.pages || depth == DEPTH_MAX {
             return Err(INVALID_PAGE);
         }
@@ -130,7 +130,7 @@ impl<F: Read + Seek> Reader<F> {
     }
 
     fn read_node(&mut self, id: u64) -> Result<Vec<u8>, DatabaseError> {
-        let mut header = [0; HEADER];
+        let mut header = [0; HEADER_BYTES];
         self.file.seek(SeekFrom::Start(id * self.meta.page_bytes))?;
         self.file.read_exact(&mut header)?;
         // The low 64 bits of the header are the page's id, and the high 32 bits count the node's further pages.
@@ -142,14 +142,14 @@ impl<F: Read + Seek> Reader<F> {
         }
         self.page_budget -= pages;
         let mut node = vec![0; bytes as usize];
-        node[..HEADER].copy_from_slice(&header);
-        self.file.read_exact(&mut node[HEADER..])?;
+        node[..HEADER_BYTES].copy_from_slice(&header);
+        self.file.read_exact(&mut node[HEADER_BYTES..])?;
         Ok(node)
     }
 }
 
 /// A visitor that stores the value of the key `wanted` in `found`.
-fn find(wanted: &[u8], found: &mut Option<Vec<u8>>) -> impl FnMut(&[u8], &[u8]) -> Result<(), DatabaseError> {
+fn value_finder(wanted: &[u8], found: &mut Option<Vec<u8>>) -> impl FnMut(&[u8], &[u8]) -> Result<(), DatabaseError> {
     move |key, value| {
         if key == wanted {
             *found = Some(value.to_vec());
@@ -159,19 +159,19 @@ fn find(wanted: &[u8], found: &mut Option<Vec<u8>>) -> impl FnMut(&[u8], &[u8]) 
 }
 
 /// Visits the rows of a leaf, or returns the children of a branch.
-fn visit_node(node: &[u8], visit: Visit<'_>) -> Result<Vec<u64>, DatabaseError> {
+fn visit_node(node: &[u8], visit: RowVisitor<'_>) -> Result<Vec<u64>, DatabaseError> {
     let words = |at: usize| {
-        let bytes = node.get(at..at + HEADER).ok_or(INVALID_PAGE)?.as_chunks().0;
+        let bytes = node.get(at..at + HEADER_BYTES).ok_or(INVALID_PAGE)?.as_chunks().0;
         Ok::<[u32; 4], DatabaseError>(std::array::from_fn(|word| u32::from_le_bytes(bytes[word])))
     };
     let [_, _, kind_and_count, _] = words(0)?;
     let kind = kind_and_count & 0xffff;
     let count = kind_and_count as usize >> 16;
-    let elements = (1..=count).map(|number| number * HEADER);
+    let elements = (1..=count).map(|number| number * HEADER_BYTES);
     if kind == BRANCH && count > 0 {
         return elements.map(|at| words(at).map(|[.., low, high]| u64::from(high) << 32 | u64::from(low))).collect();
     }
-    let mut rest = node.get((count + 1) * HEADER..).filter(|_| kind == LEAF).ok_or(INVALID_PAGE)?;
+    let mut rest = node.get((count + 1) * HEADER_BYTES..).filter(|_| kind == LEAF).ok_or(INVALID_PAGE)?;
     for at in elements {
         let [_, offset, key_bytes, value_bytes] = words(at)?.map(|word| word as usize);
         // Each row must begin where the previous one ends. With overlapping rows, a small file could fill the memory.
@@ -191,12 +191,12 @@ type Row = (Vec<u8>, Vec<u8>);
 
 /// The pages that follow the meta pages.
 #[derive(Default)]
-pub struct Pages {
+pub struct PageWriter {
     count: u64,
     pub unsent: Vec<u8>,
 }
 
-impl Pages {
+impl PageWriter {
     fn next_id(&self) -> u64 {
         2 + self.count
     }
@@ -212,14 +212,14 @@ impl Pages {
     }
 
     /// Writes the remaining nodes of all buckets, which must be sorted by name. Returns the two meta pages.
-    pub fn finish(&mut self, buckets: impl IntoIterator<Item = (&'static str, Tree)>) -> Vec<u8> {
+    pub fn finish(&mut self, buckets: impl IntoIterator<Item = (&'static str, BucketBuilder)>) -> Vec<u8> {
         let rows: Vec<Row> = buckets.into_iter().map(|(name, tree)| (name.into(), tree.finish(self))).collect();
         let root = self.write(LEAF, true, &rows);
         let mut pages = vec![0; 2 * PAGE_BYTES];
         for (id, page) in (0..).zip(pages.chunks_mut(PAGE_BYTES)) {
             let words = [id, META.into(), MAGIC, PAGE_BYTES as u64, root, 0, NO_FREE_LIST, self.next_id(), id];
             let mut meta = words.map(u64::to_le_bytes).concat();
-            meta.extend(fnv(&meta[HEADER..]).to_le_bytes());
+            meta.extend(fnv(&meta[HEADER_BYTES..]).to_le_bytes());
             page[..meta.len()].copy_from_slice(&meta);
         }
         pages
@@ -232,8 +232,8 @@ fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &
     let push = |out: &mut Vec<u8>, words: [usize; 2]| {
         words.iter().for_each(|word| out.extend_from_slice(&(*word as u32).to_le_bytes()));
     };
-    let mut offset = rows.len() * HEADER;
-    let pages = (HEADER + offset + rows.iter().map(data_bytes).sum::<usize>()).div_ceil(PAGE_BYTES);
+    let mut offset = rows.len() * HEADER_BYTES;
+    let pages = (HEADER_BYTES + offset + rows.iter().map(data_bytes).sum::<usize>()).div_ceil(PAGE_BYTES);
     out.extend(id.to_le_bytes());
     push(out, [rows.len() << 16 | kind as usize, pages - 1]);
     for row @ (key, value) in rows {
@@ -244,7 +244,7 @@ fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &
             push(out, [offset, key.len()]);
             out.extend_from_slice(value);
         }
-        offset = offset + data_bytes(row) - HEADER;
+        offset = offset + data_bytes(row) - HEADER_BYTES;
     }
     for (key, value) in rows {
         out.extend_from_slice(key);
@@ -256,15 +256,15 @@ fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &
 /// Builds a bucket from sorted rows. Only the last node of each level of the tree is kept in memory, together with its
 /// size in bytes. Level 0 has the leaves.
 #[derive(Default)]
-pub struct Tree(Vec<(Vec<Row>, usize)>);
+pub struct BucketBuilder(Vec<(Vec<Row>, usize)>);
 
-impl Tree {
-    pub fn push(&mut self, pages: &mut Pages, row: Row) {
+impl BucketBuilder {
+    pub fn push(&mut self, pages: &mut PageWriter, row: Row) {
         self.push_at(pages, 0, row);
     }
 
-    fn push_at(&mut self, pages: &mut Pages, level: usize, row: Row) {
-        let size = |(key, value): &Row| HEADER + key.len() + value.len();
+    fn push_at(&mut self, pages: &mut PageWriter, level: usize, row: Row) {
+        let size = |(key, value): &Row| HEADER_BYTES + key.len() + value.len();
         if level == self.0.len() {
             self.0.push(Default::default());
         }
@@ -274,22 +274,22 @@ impl Tree {
         // bbolt requires at least two children in every branch, so two rows are held back for the last branch of a
         // level.
         let rows_min = if level == 0 { 1 } else { 2 };
-        if HEADER + *bytes > NODE_BYTES && rows.len() >= 2 * rows_min {
+        if HEADER_BYTES + *bytes > NODE_BYTES && rows.len() >= 2 * rows_min {
             let full: Vec<Row> = rows.drain(..rows.len() - rows_min).collect();
             *bytes = rows.iter().map(size).sum();
             self.write_node(pages, level, &full);
         }
     }
 
-    fn write_node(&mut self, pages: &mut Pages, level: usize, rows: &[Row]) {
+    fn write_node(&mut self, pages: &mut PageWriter, level: usize, rows: &[Row]) {
         let id = pages.write(if level == 0 { LEAF } else { BRANCH }, false, rows);
         self.push_at(pages, level + 1, (rows[0].0.clone(), id.to_le_bytes().into()));
     }
 
     /// Writes the remaining nodes. Returns the value that represents this bucket in the root bucket.
-    fn finish(mut self, pages: &mut Pages) -> Vec<u8> {
+    fn finish(mut self, pages: &mut PageWriter) -> Vec<u8> {
         let mut level = 0;
-        let mut bucket = vec![0; HEADER];
+        let mut bucket = vec![0; HEADER_BYTES];
         while level + 1 < self.0.len() {
             let (rows, _) = std::mem::take(&mut self.0[level]);
             self.write_node(pages, level, &rows);
@@ -315,8 +315,8 @@ mod tests {
     fn a_tree_of_any_depth_is_read_back_and_buffers_one_node_for_each_level() {
         for count in 0..40 {
             let rows: Vec<Row> = (0..count).map(|number| (vec![number; 9000], vec![number; 10])).collect();
-            let mut pages = Pages::default();
-            let mut tree = Tree::default();
+            let mut pages = PageWriter::default();
+            let mut tree = BucketBuilder::default();
             let mut read = Vec::new();
             rows.iter().for_each(|row| tree.push(&mut pages, row.clone()));
             assert!(tree.0.iter().all(|(_, bytes)| *bytes <= NODE_BYTES));
@@ -333,7 +333,7 @@ mod tests {
     #[test]
     fn a_tree_that_is_too_deep_is_corrupted() {
         let is_read = |levels: usize| {
-            let mut pages = Pages::default();
+            let mut pages = PageWriter::default();
             let leaf = pages.write(LEAF, false, &[]);
             let root =
                 (1..levels).fold(leaf, |id, _| pages.write(BRANCH, false, &[(vec![1], id.to_le_bytes().into())]));

@@ -21,7 +21,7 @@ mod reader;
 mod wal;
 mod writer;
 
-pub use access::{Access, Account};
+pub use access::{Account, AuthState};
 pub use bolt::{MAGIC_END, is_database};
 pub use reader::{Database, State};
 pub use wal::Wal;

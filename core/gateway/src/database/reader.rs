@@ -1,7 +1,7 @@
 //! Reads the current state from an etcd database, without its history.
 
 use super::{
-    Access, COMPACTIONS, DIGEST, DatabaseError, Digest, HEAD, INVALID_RECORD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS,
+    AuthState, COMPACTIONS, DIGEST, DatabaseError, Digest, HEAD, INVALID_RECORD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS,
     LEASES, Lease, META, bolt::Reader, decode,
 };
 use crate::messages::mvccpb::KeyValue;
@@ -60,8 +60,8 @@ impl<F: Read + Seek> Database<F> {
         self.meta_number(b"consistent_index")
     }
 
-    pub fn access(&mut self) -> Result<Access, DatabaseError> {
-        Access::read(&mut self.0)
+    pub fn access(&mut self) -> Result<AuthState, DatabaseError> {
+        AuthState::read(&mut self.0)
     }
 
     /// Loads the database into `machine`, which must be empty.
@@ -83,7 +83,7 @@ impl<F: Read + Seek> Database<F> {
         for row in keys.into_values() {
             // As in etcd, a key whose lease is missing is kept.
             let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
-            load(store, &KeyValue { lease, ..row }, &Provenance::default())?;
+            load_row(store, &KeyValue { lease, ..row }, &Provenance::default())?;
         }
         Ok(State { machine, origin: None })
     }
@@ -105,8 +105,9 @@ impl<F: Read + Seek> Database<F> {
         let mut rows = keys.into_values();
         self.0.scan(IOS_KEYS, &mut |_, provenances| {
             let mut provenances = provenances.as_chunks().0.iter();
-            provenances
-                .try_for_each(|provenance| load(machine.service_mut(), &rows.next().ok_or(INVALID_RECORD)?, provenance))
+            provenances.try_for_each(|provenance| {
+                load_row(machine.service_mut(), &rows.next().ok_or(INVALID_RECORD)?, provenance)
+            })
         })?;
         rows.next().map_or(Ok(State { machine, origin: Some((head, configuration)) }), |_| Err(INVALID_RECORD))
     }
@@ -137,7 +138,7 @@ impl<F: Read + Seek> Database<F> {
         let mut revision = finished?.max(scheduled?).max(1);
         let mut keys = BTreeMap::new();
         let exists = self.0.scan(KEYS, &mut |position, value| {
-            revision = revision.max(number(position)?);
+            revision = revision.max(decode_number(position)?);
             let row: KeyValue = decode(value)?;
             // A position has 17 bytes: the revision, `_` and a counter. The suffix `t` marks a deletion.
             match position.get(17..) {
@@ -153,15 +154,15 @@ impl<F: Read + Seek> Database<F> {
     }
 
     fn meta_number(&mut self, key: &[u8]) -> Result<u64, DatabaseError> {
-        self.0.get(META, key)?.map_or(Ok(0), |value| number(&value))
+        self.0.get(META, key)?.map_or(Ok(0), |value| decode_number(&value))
     }
 }
 
-fn number(bytes: &[u8]) -> Result<u64, DatabaseError> {
+fn decode_number(bytes: &[u8]) -> Result<u64, DatabaseError> {
     bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or(INVALID_RECORD)
 }
 
-fn load(store: &mut Store, row: &KeyValue, provenance: &Provenance) -> Result<(), DatabaseError> {
+fn load_row(store: &mut Store, row: &KeyValue, provenance: &Provenance) -> Result<(), DatabaseError> {
     let KeyValue { key, value, .. } = row;
     let limit = Limits::highest().value_bytes_max;
     if key.len().max(value.len()) > limit {

@@ -7,7 +7,7 @@
 use super::{
     AUTH, AUTH_ENABLED, COMPACTIONS, DIGEST, Digest, HEAD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS, LEASES, Lease, META,
     ROLES, USERS,
-    bolt::{Pages, Tree},
+    bolt::{BucketBuilder, PageWriter},
 };
 use crate::messages::{
     authpb::{Role, User, UserAddOptions},
@@ -32,8 +32,8 @@ const BUCKETS: [&str; 7] = ["alarm", "cluster", "members", "members_removed", LE
 pub struct Writer {
     head: Head,
     filter: BackupFilter,
-    pages: Pages,
-    buckets: BTreeMap<&'static str, Tree>,
+    pages: PageWriter,
+    buckets: BTreeMap<&'static str, BucketBuilder>,
     digest: Digest,
     parts: u64,
     keys: u64,
@@ -50,9 +50,9 @@ pub struct Layout {
 
 impl Writer {
     pub fn new(head: Head) -> Self {
-        let buckets = BUCKETS.map(|name| (name, Tree::default())).into();
+        let buckets = BUCKETS.map(|name| (name, BucketBuilder::default())).into();
         let filter = BackupFilter::default();
-        let pages = Pages::default();
+        let pages = PageWriter::default();
         let digest = Digest::default();
         let auth = AuthStatus::default();
         Self { head, filter, pages, buckets, digest, parts: 0, keys: 0, auth, non_bcrypt_hashes: 0 }
@@ -92,9 +92,9 @@ impl Writer {
         if self.keys == 0 {
             // `etcdutl` takes the revision from the last row, so there has to be one.
             let deleted = KeyValue { key: Bytes::from_static(b"\0"), ..KeyValue::default() };
-            self.put(KEYS, [&self.revision(0)[..], b"t"].concat(), deleted.encode_to_vec());
+            self.put(KEYS, [&self.revision_key(0)[..], b"t"].concat(), deleted.encode_to_vec());
         }
-        COMPACTIONS.into_iter().for_each(|key| self.put(META, key, self.revision(0)));
+        COMPACTIONS.into_iter().for_each(|key| self.put(META, key, self.revision_key(0)));
         self.put(AUTH, AUTH_ENABLED, [u8::from(self.auth.is_enabled)]);
         self.put(AUTH, "authRevision", (self.auth.revision + 1).to_be_bytes());
         self.put(IOS_HEAD, DIGEST, self.digest.0.to_be_bytes());
@@ -114,7 +114,7 @@ impl Writer {
                     value: Bytes::copy_from_slice(value),
                     lease: metadata.lease.0.cast_signed(),
                 };
-                self.put(KEYS, self.revision(self.keys), row.encode_to_vec());
+                self.put(KEYS, self.revision_key(self.keys), row.encode_to_vec());
                 self.keys += 1;
             }
             Record::Lease { id, ttl } => {
@@ -147,7 +147,7 @@ impl Writer {
     }
 
     /// The key of a row in etcd's bucket of keys: the snapshot's revision, and `counter` as the sub-revision.
-    fn revision(&self, counter: u64) -> Vec<u8> {
+    fn revision_key(&self, counter: u64) -> Vec<u8> {
         [&self.head.revision.0.to_be_bytes()[..], b"_", &counter.to_be_bytes()].concat()
     }
 }

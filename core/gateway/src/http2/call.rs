@@ -7,7 +7,7 @@ use crate::{
     grpc::{self, PREFIX_LENGTH},
     limits::{UNAUTHENTICATED_BYTES_MAX, pop_and_shrink},
     services,
-    shared_replies::SharedReplies,
+    shared_replies::ReplyBodyCache,
     transport::{Event, ReplyPart},
 };
 use bytes::{Buf, Bytes, BytesMut};
@@ -169,7 +169,7 @@ impl Stream {
         let compressed = self.take_buffered(length);
         let mut decompressed = Vec::new();
         let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
-        let cost = 4 * work::copying(GZIP_SETUP_COST + length + decompressed.len());
+        let cost = 4 * work::cost_of_copying(GZIP_SETUP_COST + length + decompressed.len());
         let result = result.and_then(|()| {
             self.awaits_request = false;
             events.push(Event::Message { stream, message: decompressed.into() });
@@ -279,7 +279,7 @@ impl Stream {
     }
 
     /// Queues the next part of the reply.
-    pub fn queue(&mut self, part: ReplyPart, shared: &mut SharedReplies) {
+    pub fn queue(&mut self, part: ReplyPart, shared: &mut ReplyBodyCache) {
         let (prefix, message) = match part {
             ReplyPart::Whole(message) => (grpc::prefix(message.len()), message),
             ReplyPart::First(head, length) => (grpc::prefix(length), head),

@@ -70,7 +70,7 @@ mod tests {
         assert!(matches!(settle(client, server)[..], [Event::Message { stream: 1, .. }]));
         calls[0].close();
         assert!(matches!(settle(client, server)[..], [Event::End { stream: 1 }]));
-        server.send(1, ReplyPart::Whole(Bytes::new()), &mut SharedReplies::default());
+        server.send(1, ReplyPart::Whole(Bytes::new()), &mut ReplyBodyCache::default());
         assert!(matches!(settle(client, server)[..], [Event::ReplyConsumed { stream: 1, .. }]));
         calls[..2].iter_mut().for_each(|call| call.sender.send_reset(h2::Reason::CANCEL));
         assert!(matches!(settle(client, server)[..], [Event::Cancel { stream: 1 }, Event::Cancel { stream: 3 }]));

@@ -22,7 +22,7 @@ use crate::{
     browsers::HttpRules,
     error::{self, Error},
     json,
-    shared_replies::SharedReplies,
+    shared_replies::ReplyBodyCache,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, RESET_STREAM_DURATION, ReplyPart},
 };
 use bytes::Bytes;
@@ -246,7 +246,7 @@ impl Protocol for Http2Connection {
             self.filter.expensive_frames = 0;
         }
         self.pipe.receive(|input| self.filter.process(bytes, input));
-        self.has_resets |= self.filter.take_reset();
+        self.has_resets |= self.filter.take_reset_flag();
         self.retained.record_input(bytes.len(), self.stream_count());
     }
 
@@ -271,7 +271,7 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn is_identified(&self) -> bool {
+    fn has_identified_protocol(&self) -> bool {
         matches!(self.phase, ConnectionPhase::Open(_))
     }
 
@@ -313,7 +313,7 @@ impl Protocol for Http2Connection {
         is_due
     }
 
-    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies) {
+    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut ReplyBodyCache) {
         if let Some(call) = self.activate_call(stream) {
             call.queue(part, shared);
         } else if let Some(plain) = self.plain.get_mut(&stream) {
@@ -352,7 +352,7 @@ impl Protocol for Http2Connection {
         call.needs_decompression()
     }
 
-    fn convert(&mut self, budget: Work, events: &mut Vec<Event>) -> Work {
+    fn convert_messages(&mut self, budget: Work, events: &mut Vec<Event>) -> Work {
         let mut work = 0;
         for (number, stream) in &mut self.calls {
             while work < budget && stream.needs_decompression() {

@@ -5,7 +5,7 @@
 //! 1. *The rate limit.* The login at the front is looked up in the cache of verified passwords. If it is not there, it
 //!    is a *guess*: it moves on to the second queue, and the next login of the address waits for [`GUESS_INTERVAL`].
 //!    The lookup has to wait too, because otherwise a fast response would confirm a correct guess at any rate.
-//! 2. *Hashing.* The driver runs up to [`RUNNING_MAX`] jobs at a time, and addresses are served round-robin.
+//! 2. *Hashing.* The driver runs up to [`RUNNING_JOBS_MAX`] jobs at a time, and addresses are served round-robin.
 //!
 //! The queues are separate so that a login with a cached password does not wait while the guesses of others are hashed.
 //!
@@ -35,18 +35,18 @@ pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// Maximum number of jobs that the driver runs at the same time. With etcd's default cost, a hash takes about 70 ms, so
 /// on a busy machine a single thread would fall behind ten guesses per second.
-const RUNNING_MAX: usize = 2;
+const RUNNING_JOBS_MAX: usize = 2;
 /// Maximum number of waiting jobs, for all addresses together.
-const WAITING_MAX: usize = 4096;
+const WAITING_JOBS_MAX: usize = 4096;
 /// Limit on the waiting jobs of one client address.
 const WAITING_PER_ADDRESS_MAX: usize = 512;
 /// Maximum number of addresses with a queue of their own. It is limited because each login visits all queues. All
 /// further addresses share one queue.
 const QUEUES_MAX: usize = 1024;
 /// Capacity of the cache of verified passwords.
-const VERIFIED_MAX: usize = 4096;
+const VERIFIED_PASSWORDS_MAX: usize = 4096;
 /// Capacity of the cache of wrong passwords.
-const WRONG_MAX: usize = 4096;
+const WRONG_PASSWORDS_MAX: usize = 4096;
 /// The weight of a job in its fair queue. It equals the queue's quantum (the weight that is served per round), so the
 /// queue moves on to the next user name after each job.
 const JOB_WEIGHT: usize = 4 << 10;
@@ -60,7 +60,7 @@ const GUESS_INTERVAL: Nanos = Nanos::millis(60);
 const LOOKUP_INTERVAL: Nanos = Nanos::millis(30);
 /// How far the lookups for one user may run ahead of their average rate.
 const LOOKUP_BURST: Nanos = Nanos::millis(500);
-const OVERLOADED: Error = error::TOO_MANY_REQUESTS.at(Limit::Overload);
+const OVERLOADED: Error = error::TOO_MANY_REQUESTS.with_limit(Limit::Overload);
 
 /// A hashing job for the driver. Deliberately not `Debug`, to keep passwords out of logs.
 pub enum PasswordJob {
@@ -95,7 +95,7 @@ impl PasswordJob {
     }
 }
 
-struct Waiting {
+struct WaitingJob {
     request: RequestId,
     user: Tenant,
     job: PasswordJob,
@@ -103,7 +103,7 @@ struct Waiting {
     deadline: Time,
 }
 
-impl Waiting {
+impl WaitingJob {
     /// The stored hash, if the password is among the `verified` ones.
     fn verified_hash(&self, verified: &BTreeSet<Fingerprint>) -> Option<String> {
         match (&self.job, self.fingerprint) {
@@ -120,18 +120,18 @@ impl Waiting {
 
 /// The waiting requests of one client address.
 #[derive(Default)]
-struct Queue {
+struct AddressQueue {
     /// The logins that wait for the rate limit.
-    logins: FairQueue<Waiting>,
+    logins: FairQueue<WaitingJob>,
     next_guess_at: Time,
     /// The requests that wait for hashing.
-    jobs: FairQueue<Waiting>,
+    jobs: FairQueue<WaitingJob>,
     /// The users for whom this address has tried a password that was not in the cache of verified passwords. Names of
     /// users that do not exist are left out.
     guessed_users: BTreeSet<Tenant>,
 }
 
-impl Queue {
+impl AddressQueue {
     fn len(&self) -> usize {
         self.logins.len() + self.jobs.len()
     }
@@ -141,7 +141,7 @@ impl Queue {
     }
 }
 
-struct Running {
+struct RunningJob {
     request: RequestId,
     address: Address,
     user: Tenant,
@@ -150,21 +150,21 @@ struct Running {
 
 #[derive(Default)]
 pub(crate) struct Passwords {
-    queues: BTreeMap<Address, Queue>,
+    queues: BTreeMap<Address, AddressQueue>,
     /// The address whose job was started last.
-    current: Address,
+    last_served_address: Address,
     /// The jobs that have been started, oldest first.
-    running: VecDeque<Running>,
+    running: VecDeque<RunningJob>,
     /// The running jobs that the driver has yet to take.
-    pub started: VecDeque<PasswordJob>,
+    pub untaken_jobs: VecDeque<PasswordJob>,
     /// The completed requests, each with the hash of its password, or `None` if the password is wrong.
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
-    verified: BTreeSet<Fingerprint>,
+    verified_passwords: BTreeSet<Fingerprint>,
     /// Enforces [`LOOKUP_INTERVAL`] for each user.
-    lookups: TokenBuckets,
+    lookup_rate_limits: TokenBuckets,
     /// Wrong passwords, each with its number of failed logins. An entry applies to only one address, so that no other
     /// address can discover a user's old password from a fast rejection.
-    wrong: BTreeMap<(Address, Fingerprint), u64>,
+    wrong_passwords: BTreeMap<(Address, Fingerprint), u64>,
     /// The keys of `wrong`, oldest first.
     wrong_order: VecDeque<(Address, Fingerprint)>,
     /// The seed for tokens. Every job mixes in entropy, so the seed is random before the first token is issued.
@@ -176,22 +176,22 @@ impl Passwords {
     pub fn submit(&mut self, now: Time, request: RequestId, (address, user): (Address, Tenant), job: PasswordJob) {
         let address = self.queue_of(address);
         let fingerprint = job.fingerprint(user);
-        if fingerprint.is_some_and(|fingerprint| self.wrong.contains_key(&(address, fingerprint))) {
+        if fingerprint.is_some_and(|fingerprint| self.wrong_passwords.contains_key(&(address, fingerprint))) {
             return self.done.push_back((request, Ok(None)));
         }
-        let waiting = Waiting { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT };
+        let waiting = WaitingJob { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT };
         let is_guessing = self.queues.get(&address).is_some_and(|queue| queue.guessed_users.contains(&user));
-        if !is_guessing && let Some(hash) = waiting.verified_hash(&self.verified) {
+        if !is_guessing && let Some(hash) = waiting.verified_hash(&self.verified_passwords) {
             return self.done.push_back((request, Ok(Some(hash))));
         }
-        let total: usize = self.queues.values().map(Queue::len).sum();
+        let total: usize = self.queues.values().map(AddressQueue::len).sum();
         let queue = self.queues.entry(address).or_default();
         // This applies even if the login is rejected below, because the cache has already been consulted.
         if waiting.has_stored_hash() {
             queue.guessed_users.insert(user);
         }
         // An address with an empty queue may always add a job, so that a few addresses cannot lock out all others.
-        let fits = total < WAITING_MAX && has_capacity(queue.count_of(user), queue.len(), WAITING_PER_ADDRESS_MAX);
+        let fits = total < WAITING_JOBS_MAX && has_capacity(queue.count_of(user), queue.len(), WAITING_PER_ADDRESS_MAX);
         if !fits && queue.len() > 0 {
             return self.done.push_back((request, Err(OVERLOADED)));
         }
@@ -209,7 +209,7 @@ impl Passwords {
 
     /// Ends the oldest running job. `None` means that the driver could not run it.
     pub fn finish(&mut self, now: Time, result: Option<PasswordResult>) {
-        let Some(Running { request, address, user, fingerprint }) = self.running.pop_front() else { return };
+        let Some(RunningJob { request, address, user, fingerprint }) = self.running.pop_front() else { return };
         if let Some(PasswordResult { hash, entropy }) = &result {
             self.secret = Sha256::new_with_prefix(self.secret).chain_update(entropy).finalize().into();
             match (fingerprint, hash) {
@@ -225,10 +225,10 @@ impl Passwords {
     /// Caches the correct password of the job that has just ended. That login was no guess after all, so it stops
     /// counting toward the rate limit.
     fn remember_verified(&mut self, address: Address, user: Tenant, fingerprint: Fingerprint) {
-        if self.verified.len() == VERIFIED_MAX {
-            self.verified.pop_first();
+        if self.verified_passwords.len() == VERIFIED_PASSWORDS_MAX {
+            self.verified_passwords.pop_first();
         }
-        self.verified.insert(fingerprint);
+        self.verified_passwords.insert(fingerprint);
         let queue = self.queues.entry(address).or_default();
         queue.guessed_users.remove(&user);
         queue.next_guess_at = queue.next_guess_at - GUESS_INTERVAL;
@@ -237,13 +237,13 @@ impl Passwords {
     /// Caches the wrong password of the job that has just ended, and rejects its waiting repetitions.
     fn remember_wrong(&mut self, address: Address, fingerprint: Fingerprint) {
         // Two running jobs may have had the same password.
-        if self.wrong.contains_key(&(address, fingerprint)) {
+        if self.wrong_passwords.contains_key(&(address, fingerprint)) {
             return;
         }
-        self.wrong.insert((address, fingerprint), 0);
+        self.wrong_passwords.insert((address, fingerprint), 0);
         self.wrong_order.push_back((address, fingerprint));
-        if let Some(oldest) = self.wrong_order.pop_front_if(|_| self.wrong.len() > WRONG_MAX) {
-            self.wrong.remove(&oldest);
+        if let Some(oldest) = self.wrong_order.pop_front_if(|_| self.wrong_passwords.len() > WRONG_PASSWORDS_MAX) {
+            self.wrong_passwords.remove(&oldest);
         }
         let queue = self.queues.entry(address).or_default();
         for requests in [&mut queue.jobs, &mut queue.logins] {
@@ -257,7 +257,7 @@ impl Passwords {
 
     /// Counts a failed login. Returns how many there have been with this password.
     pub fn count_failure(&mut self, address: Address, fingerprint: Fingerprint) -> u64 {
-        let Some(count) = self.wrong.get_mut(&(self.queue_of(address), fingerprint)) else { return 1 };
+        let Some(count) = self.wrong_passwords.get_mut(&(self.queue_of(address), fingerprint)) else { return 1 };
         *count += 1;
         *count
     }
@@ -270,16 +270,16 @@ impl Passwords {
                 self.done.push_back((expired.request, Err(OVERLOADED)));
             }
         }
-        while self.running.len() < RUNNING_MAX
+        while self.running.len() < RUNNING_JOBS_MAX
             && let Some(next) = self.take_next_job()
         {
             // The same password may have been verified while this job waited.
-            if let Some(hash) = next.verified_hash(&self.verified) {
+            if let Some(hash) = next.verified_hash(&self.verified_passwords) {
                 self.done.push_back((next.request, Ok(Some(hash))));
             } else {
-                let Waiting { request, user, job, fingerprint, .. } = next;
-                self.running.push_back(Running { request, address: self.current, user, fingerprint });
-                self.started.push_back(job);
+                let WaitingJob { request, user, job, fingerprint, .. } = next;
+                self.running.push_back(RunningJob { request, address: self.last_served_address, user, fingerprint });
+                self.untaken_jobs.push_back(job);
             }
         }
         let has_running_job = |address: &Address| self.running.iter().any(|running| running.address == *address);
@@ -298,9 +298,9 @@ impl Passwords {
                     continue;
                 }
                 let may_use_cache = login.has_stored_hash()
-                    && self.lookups.take(now, login.user, LOOKUP_INTERVAL, LOOKUP_BURST).is_ok();
-                if may_use_cache && let Some(hash) = login.verified_hash(&self.verified) {
-                    self.lookups.refund(login.user, LOOKUP_INTERVAL);
+                    && self.lookup_rate_limits.take(now, login.user, LOOKUP_INTERVAL, LOOKUP_BURST).is_ok();
+                if may_use_cache && let Some(hash) = login.verified_hash(&self.verified_passwords) {
+                    self.lookup_rate_limits.refund(login.user, LOOKUP_INTERVAL);
                     self.done.push_back((login.request, Ok(Some(hash))));
                 } else {
                     queue.next_guess_at = now + GUESS_INTERVAL;
@@ -311,11 +311,11 @@ impl Passwords {
     }
 
     /// Takes a job of the next address after the current one that has any, wrapping around.
-    fn take_next_job(&mut self) -> Option<Waiting> {
-        let later = self.queues.range((Bound::Excluded(self.current), Bound::Unbounded));
+    fn take_next_job(&mut self) -> Option<WaitingJob> {
+        let later = self.queues.range((Bound::Excluded(self.last_served_address), Bound::Unbounded));
         let (address, _) = later.chain(&self.queues).find(|(_, queue)| !queue.jobs.is_empty())?;
-        self.current = *address;
-        self.queues.get_mut(&self.current)?.jobs.pop_front()
+        self.last_served_address = *address;
+        self.queues.get_mut(&self.last_served_address)?.jobs.pop_front()
     }
 
     /// The secret part of a new token.

@@ -15,7 +15,7 @@ fn submit_as(passwords: &mut Passwords, id: u64, (host, user): (u8, &str), passw
 fn run(passwords: &mut Passwords, now: Time) -> (usize, Vec<u64>) {
     let mut jobs = 0;
     passwords.advance(now);
-    while let Some(PasswordJob::Verify { password, hash }) = passwords.started.pop_front() {
+    while let Some(PasswordJob::Verify { password, hash }) = passwords.untaken_jobs.pop_front() {
         jobs += 1;
         passwords.finish(now, Some(PasswordResult { hash: hash.filter(|_| password == "right"), entropy: [1; 32] }));
     }
@@ -61,7 +61,7 @@ fn simulate(logins: &[Login], hash_time: Nanos) -> BTreeMap<usize, Time> {
         } else {
             passwords.advance(now);
         }
-        while let Some(PasswordJob::Verify { password, hash }) = passwords.started.pop_front() {
+        while let Some(PasswordJob::Verify { password, hash }) = passwords.untaken_jobs.pop_front() {
             running.push_back((now + hash_time, hash.filter(|_| password == "right")));
         }
         for (request, result) in passwords.done.drain(..) {
@@ -176,9 +176,9 @@ fn a_repeated_wrong_password_is_hashed_once_for_each_address_and_stored_hash() {
 #[test]
 fn the_cache_of_wrong_passwords_is_bounded() {
     let passwords = &mut Passwords::default();
-    (0..2 * WRONG_MAX + 9)
+    (0..2 * WRONG_PASSWORDS_MAX + 9)
         .for_each(|guess| passwords.remember_wrong(None, Sha256::digest((guess / 2).to_le_bytes()).into()));
-    assert_eq!([passwords.wrong.len(), passwords.wrong_order.len()], [WRONG_MAX; 2]);
+    assert_eq!([passwords.wrong_passwords.len(), passwords.wrong_order.len()], [WRONG_PASSWORDS_MAX; 2]);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_flood_of_guesses_delays_only_its_own_address() {
 #[test]
 fn when_the_queues_are_full_each_address_may_still_add_one_job() {
     let passwords = &mut Passwords::default();
-    (0..=WAITING_MAX as u64).for_each(|id| submit(passwords, id, (id % 16) as u8, &id.to_string()));
+    (0..=WAITING_JOBS_MAX as u64).for_each(|id| submit(passwords, id, (id % 16) as u8, &id.to_string()));
     assert!(passwords.done.is_empty(), "two jobs run, and the others wait");
     (5000..5002).for_each(|id| submit(passwords, id, 99, &id.to_string()));
     assert!(passwords.done.iter().map(|(request, _)| request.0).eq([5001]));
@@ -218,9 +218,9 @@ fn when_the_queues_are_full_each_address_may_still_add_one_job() {
 #[test]
 fn the_cache_of_verified_passwords_is_bounded() {
     let passwords = &mut Passwords::default();
-    for id in 0..=VERIFIED_MAX {
+    for id in 0..=VERIFIED_PASSWORDS_MAX {
         submit_as(passwords, 0, (1, &id.to_string()), "right");
         run(passwords, Time::ZERO);
-        assert_eq!(passwords.verified.len(), VERIFIED_MAX.min(id + 1));
+        assert_eq!(passwords.verified_passwords.len(), VERIFIED_PASSWORDS_MAX.min(id + 1));
     }
 }

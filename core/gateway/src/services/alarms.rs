@@ -4,7 +4,7 @@
 //! data, and clears automatically, so deactivating it changes nothing. An alarm that an operator activates is
 //! replicated, and stays until it is deactivated, as in etcd.
 
-use super::{only_result, request};
+use super::{encode_request, only_result};
 use crate::{
     calls::Call,
     error::{Code, Error},
@@ -26,7 +26,7 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     let alarms = match (alarm_request.action(), kind) {
         (AlarmAction::Get, _) => {
             check_writable(call).await?;
-            call.with_member(active_alarms)
+            call.with_member_status(active_alarms)
                 .into_iter()
                 .filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind))
                 .collect()
@@ -35,8 +35,9 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
         (action, Some(kind)) => {
             let alarm = Alarm { member: alarm_request.member_id, kind };
             let is_active = action == AlarmAction::Activate;
-            let was_active = call.with_member(|member| member.usage.alarms.contains(&alarm));
-            let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
+            let was_active = call.with_member_status(|member| member.usage.alarms.contains(&alarm));
+            let (_, reply) =
+                call.execute(ExecutionMode::Write, encode_request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
             // The response to a deactivation lists only alarms that were actually cleared.
             Vec::from_iter((is_active || was_active).then_some(alarm))
@@ -50,12 +51,13 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
 /// `etcdctl endpoint health` relies on that. The test write is a refresh of an empty list of leases. Such a refresh
 /// changes nothing, is allowed under every alarm, and does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
-    if let Some(text) = call.with_member(disk_error) {
+    if let Some(text) = call.with_member_status(disk_error) {
         return Err(Error::with_text(Code::Unavailable, text));
     }
     // Skip the test write on a full disk: the client must see the NOSPACE alarm rather than an error.
-    if call.with_member(|member| member.storage != Storage::Full) {
-        call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
+    if call.with_member_status(|member| member.storage != Storage::Full) {
+        call.execute_urgently(ExecutionMode::Write, encode_request(Operation::Refresh { leases: List::new(&[]) }))
+            .await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! etcd's `Auth` service, which handles logins and manages users and roles.
 
 use crate::{
-    calls::{Call, auth_reply},
+    calls::{Call, decode_auth_reply},
     error::{self, Code, Error},
     messages::{
         authpb::permission::Type,
@@ -15,10 +15,10 @@ use iosdb_store::auth::{AuthReply, AuthRequest};
 async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {
     let mode = if request.writes() { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
     let (revision, reply) = call.execute(mode, request.to_bytes()).await?;
-    Ok((call.header(revision), auth_reply(&reply)??))
+    Ok((call.header(revision), decode_auth_reply(&reply)??))
 }
 
-async fn names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, Vec<String>), Error> {
+async fn query_names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, Vec<String>), Error> {
     let (header, AuthReply::Names(names)) = execute(call, request).await? else { return Err(error::UNEXPECTED_REPLY) };
     Ok((header, names))
 }
@@ -47,7 +47,7 @@ pub async fn authenticate(call: &Call, login: pb::AuthenticateRequest) -> Result
 
 /// The password hash to store. `hashed` is a base64-encoded bcrypt hash, used only if `password` is empty. Returns
 /// `None` if both are empty.
-async fn hash(call: &Call, password: String, hashed: &str) -> Result<Option<String>, Error> {
+async fn hash_to_store(call: &Call, password: String, hashed: &str) -> Result<Option<String>, Error> {
     if !password.is_empty() {
         return call.hash_password(password).await.map(Some);
     }
@@ -65,7 +65,11 @@ pub async fn add_user(call: &Call, add_request: pb::AuthUserAddRequest) -> Resul
         return Err(error::NO_USER);
     }
     let has_password = add_request.options.is_none_or(|options| !options.no_password);
-    let hash = if has_password { hash(call, add_request.password, &add_request.hashed_password).await? } else { None };
+    let hash = if has_password {
+        hash_to_store(call, add_request.password, &add_request.hashed_password).await?
+    } else {
+        None
+    };
     let request = AuthRequest::AddUser { name: &add_request.name, password: hash.as_deref() };
     Ok(pb::AuthUserAddResponse { header: execute(call, request).await?.0 })
 }
@@ -74,22 +78,22 @@ pub async fn change_password(
     call: &Call,
     change: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, Error> {
-    let hash = hash(call, change.password, &change.hashed_password).await?;
+    let hash = hash_to_store(call, change.password, &change.hashed_password).await?;
     let request = AuthRequest::SetPassword { name: &change.name, password: hash.as_deref() };
     Ok(pb::AuthUserChangePasswordResponse { header: execute(call, request).await?.0 })
 }
 
 pub async fn user(call: &Call, request: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Error> {
-    let (header, roles) = names(call, AuthRequest::ShowUser { name: &request.name }).await?;
+    let (header, roles) = query_names(call, AuthRequest::ShowUser { name: &request.name }).await?;
     Ok(pb::AuthUserGetResponse { header, roles })
 }
 
 pub async fn users(call: &Call, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse, Error> {
-    names(call, AuthRequest::Users).await.map(|(header, users)| pb::AuthUserListResponse { header, users })
+    query_names(call, AuthRequest::Users).await.map(|(header, users)| pb::AuthUserListResponse { header, users })
 }
 
 pub async fn roles(call: &Call, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse, Error> {
-    names(call, AuthRequest::Roles).await.map(|(header, roles)| pb::AuthRoleListResponse { header, roles })
+    query_names(call, AuthRequest::Roles).await.map(|(header, roles)| pb::AuthRoleListResponse { header, roles })
 }
 
 pub async fn add_role(call: &Call, request: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse, Error> {

@@ -26,9 +26,9 @@ const PROPOSAL_INTERVAL: Nanos = Nanos::millis(250);
 pub async fn members(call: &Call, request: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match request.linearizable {
         true => call.current_revision().await?,
-        false => call.with_member(|member| member.status.revision),
+        false => call.with_member_status(|member| member.status.revision),
     };
-    Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &membership(call).await?) })
+    Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &local_membership(call).await?) })
 }
 
 pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
@@ -54,7 +54,7 @@ pub async fn add(call: &Call, request: MemberAddRequest) -> Result<MemberAddResp
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
     current_membership(call).await?;
-    let membership = change(call, edit).await?;
+    let membership = change_configuration(call, edit).await?;
     let members = member_list(call, &membership);
     let id = find_id(&membership).map(member_id);
     let member = members.iter().find(|member| Some(member.id) == id).cloned();
@@ -67,14 +67,14 @@ pub async fn promote(call: &Call, request: MemberPromoteRequest) -> Result<Membe
     if !is_learner(&before, id) {
         return Err(error::NOT_LEARNER);
     }
-    match change(call, |_| Ok(Edit { add: NodeSet::only(id), ..Edit::default() })).await {
+    match change_configuration(call, |_| Ok(Edit { add: NodeSet::only(id), ..Edit::default() })).await {
         Ok(membership) => {
             Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &membership) })
         }
         Err(error) if error.code == Code::FailedPrecondition => {
             // Tools wait for a learner to catch up by repeating the call for as long as it fails with etcd's error
             // text. So return that error if the learner lags.
-            let after = membership(call).await?;
+            let after = local_membership(call).await?;
             let is_lagging =
                 after.learners.get(&id).is_some_and(|entry| entry.commit_index < Some(before.commit_index));
             Err(if is_lagging { error::LEARNER_NOT_READY } else { error })
@@ -85,7 +85,7 @@ pub async fn promote(call: &Call, request: MemberPromoteRequest) -> Result<Membe
 
 pub async fn remove(call: &Call, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
     let id = configured_id(&current_membership(call).await?, request.id)?;
-    let membership = change(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
+    let membership = change_configuration(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
     Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
@@ -116,22 +116,22 @@ pub async fn update(call: &Call, request: MemberUpdateRequest) -> Result<MemberU
         })
     };
     current_membership(call).await?;
-    let membership = change(call, edit).await?;
+    let membership = change_configuration(call, edit).await?;
     Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &membership) })
 }
 
 /// The membership after a linearizable read. It includes all earlier changes, also those that the client has made at
 /// another member.
 async fn current_membership(call: &Call) -> Result<Membership, Error> {
-    if call.with_member(MemberStatus::is_learner) {
+    if call.with_member_status(MemberStatus::is_learner) {
         return Err(error::NOT_SUPPORTED_FOR_LEARNER);
     }
     call.current_revision().await?;
-    membership(call).await
+    local_membership(call).await
 }
 
 /// The cluster's membership as this member knows it.
-async fn membership(call: &Call) -> Result<Membership, Error> {
+async fn local_membership(call: &Call) -> Result<Membership, Error> {
     match call.query_node(|tag| ClientRequest::new(tag, Admin::Membership)).await? {
         ClientResponse::Membership { membership, .. } => Ok(*membership),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
@@ -142,10 +142,13 @@ async fn membership(call: &Call) -> Result<Membership, Error> {
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
 /// membership. A rejected change is retried until the timeout, because the cause might be transient, such as a learner
 /// that is still catching up, or a leadership transfer.
-async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) -> Result<Membership, Error> {
+async fn change_configuration(
+    call: &Call,
+    edit: impl Fn(&Membership) -> Result<Edit, Error>,
+) -> Result<Membership, Error> {
     let deadline = call.now() + CHANGE_TIMEOUT;
     loop {
-        let old_membership = membership(call).await?;
+        let old_membership = local_membership(call).await?;
         let error = match old_membership.edited(&edit(&old_membership)?) {
             Ok(None) => return Ok(old_membership),
             Ok(Some(change)) => {
@@ -158,7 +161,7 @@ async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) 
                     ClientResponse::Rejected { rejection, .. } if rejection.rules_out_execution() => {
                         Rejection::NotLeader { leader: None }.into()
                     }
-                    _ => return await_epoch(call, &change, force, call.request_deadline()).await,
+                    _ => return wait_for_epoch(call, &change, force, call.request_deadline()).await,
                 }
             }
             Err(EditError::NotJoined(_)) => return Err(error::LEARNER_NOT_READY),
@@ -173,18 +176,18 @@ async fn change(call: &Call, edit: impl Fn(&Membership) -> Result<Edit, Error>) 
 }
 
 async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResponse, Error> {
-    call.change_cluster(Admin::ChangeMembers { change: Box::new(change.clone()), force }).await
+    call.request_cluster_change(Admin::ChangeMembers { change: Box::new(change.clone()), force }).await
 }
 
 /// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so the change is
 /// proposed repeatedly during the wait. That is safe: a change names its epoch, and so takes effect at most once.
-async fn await_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Membership, Error> {
+async fn wait_for_epoch(call: &Call, change: &Change, force: bool, deadline: Time) -> Result<Membership, Error> {
     let mut proposed_at = call.now();
     loop {
-        // If the caller is now denied permission to read the membership, the change may still take effect. So a denial is
-        // reported as a timeout, which tells the client that the outcome is unknown.
+        // If the caller is now denied permission to read the membership, the change may still take effect. So a denial
+        // is reported as a timeout, which tells the client that the outcome is unknown.
         let membership =
-            membership(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
+            local_membership(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match membership.progress_of(change) {
             ChangeProgress::Done => return Ok(membership),
             ChangeProgress::Lost => {

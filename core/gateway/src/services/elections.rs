@@ -1,7 +1,7 @@
 //! etcd's `Election` service, with which clients elect a leader among themselves. In this file, *leader* means the
 //! winning client, not the leader of the cluster.
 
-use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver};
+use super::{OperationResult, decode, locks, only_result, recipes::RecipeDriver, to_key_value};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -47,7 +47,7 @@ fn fence_of(leader: &LeaderKey) -> Fence {
 async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
     let (revision, reply) = observer.next_result().await??;
     let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-    Ok(found.first().map(|pair| LeaderResponse { header: call.header(revision), kv: Some(key_value(&reply, pair)) }))
+    Ok(found.first().map(|pair| LeaderResponse { header: call.header(revision), kv: Some(to_key_value(&reply, pair)) }))
 }
 
 pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse, Error> {

@@ -1,6 +1,6 @@
 //! The service `History`: who changed a key, and when.
 
-use super::{OperationResult, only_result, request};
+use super::{OperationResult, encode_request, only_result};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -33,11 +33,11 @@ pub async fn list(call: &Call, arguments: HistoryRequest) -> Result<HistoryRespo
         value_bytes: if arguments.value_bytes == 0 { DEFAULT_VALUE_BYTES } else { arguments.value_bytes },
         previous: true,
     };
-    let (revision, reply) = call.execute(READ, request(Operation::Changes(query))).await?;
+    let (revision, reply) = call.execute(READ, encode_request(Operation::Changes(query))).await?;
     call.charge_reply(reply.len())?;
     let OperationResult::Changes(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(HistoryResponse {
-        changes: page.changes.items().map(|event| change(&reply, &event)).collect(),
+        changes: page.changes.items().map(|event| to_history_change(&reply, &event)).collect(),
         more: page.cursor.is_some(),
         cursor: page.cursor.unwrap_or(0),
         oldest_revision: page.oldest.0,
@@ -47,17 +47,17 @@ pub async fn list(call: &Call, arguments: HistoryRequest) -> Result<HistoryRespo
 
 pub async fn revision(call: &Call, arguments: RevisionRequest) -> Result<RevisionResponse, Error> {
     let time = UnixTime(arguments.time_ms.max(0).cast_unsigned());
-    let (_, reply) = call.execute(READ, request(Operation::RevisionAt { time })).await?;
+    let (_, reply) = call.execute(READ, encode_request(Operation::RevisionAt { time })).await?;
     let OperationResult::Number(revision) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(RevisionResponse { revision: revision.cast_unsigned() })
 }
 
-fn change(reply: &Bytes, change: &TimestampedEvent<'_>) -> HistoryChange {
+fn to_history_change(reply: &Bytes, change: &TimestampedEvent<'_>) -> HistoryChange {
     let &TimestampedEvent { event, timestamp, value_len, previous_len, is_compacted } = change;
     HistoryChange {
         revision: event.revision.0,
         time_ms: timestamp.time.0.cast_signed(),
-        author: author(timestamp.author),
+        author: to_author_message(timestamp.author),
         key: reply.slice_ref(event.pair.key),
         deleted: event.deleted,
         created: event.pair.metadata.version == 1,
@@ -70,7 +70,7 @@ fn change(reply: &Bytes, change: &TimestampedEvent<'_>) -> HistoryChange {
     }
 }
 
-pub(super) fn author(author: Author<'_>) -> Option<iospb::Author> {
+pub(super) fn to_author_message(author: Author<'_>) -> Option<iospb::Author> {
     (author != Author::Unknown).then(|| iospb::Author {
         user: author.user().unwrap_or_default().to_owned(),
         address: author.address().map_or_else(String::new, |address| address.to_string()),

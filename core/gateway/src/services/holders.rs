@@ -1,6 +1,6 @@
 //! The service `Holders`: who holds locks and leases.
 
-use super::{OperationResult, history::author, only_result, request};
+use super::{OperationResult, encode_request, history::to_author_message, only_result};
 use crate::{
     calls::Call,
     error::{self, Code, Error},
@@ -48,11 +48,11 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
             holders: queue
                 .participants()
                 .take(queue.holder_count.min(LISTED_PARTICIPANTS_MAX))
-                .map(participant)
+                .map(to_lock_participant)
                 .collect(),
             holder_count: queue.holder_count as i64,
             waiter_count: queue.waiters().len() as i64,
-            waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(participant).collect(),
+            waiters: queue.waiters().take(LISTED_PARTICIPANTS_MAX).map(to_lock_participant).collect(),
         };
         // The search for the holders of a lock `a` visits all participants of nested locks such as `a/b`. Each of those
         // participants counts as one byte of the response, so that many nested locks cannot make one page expensive.
@@ -62,7 +62,7 @@ pub async fn locks(call: &Call, query: LocksRequest) -> Result<LocksResponse, Er
     Ok(LocksResponse { locks, ..Default::default() })
 }
 
-fn participant(entry: Participant<'_>) -> LockParticipant {
+fn to_lock_participant(entry: Participant<'_>) -> LockParticipant {
     LockParticipant {
         key: Bytes::copy_from_slice(entry.key),
         lease: entry.lease.0.cast_signed(),
@@ -73,13 +73,13 @@ fn participant(entry: Participant<'_>) -> LockParticipant {
         user: entry.owner.user().unwrap_or_default().to_owned(),
         value: Bytes::copy_from_slice(entry.value),
         time_ms: entry.since.0.cast_signed(),
-        author: author(entry.owner),
+        author: to_author_message(entry.owner),
     }
 }
 
 pub async fn leases(call: &Call, query: LeasesRequest) -> Result<LeasesResponse, Error> {
     let from = LeaseCursor { lease: LeaseId(query.cursor.cast_unsigned()), key: b"" };
-    let read = request(Operation::DescribeLeases(LeaseQuery { locks: None, from }));
+    let read = encode_request(Operation::DescribeLeases(LeaseQuery { locks: None, from }));
     let (_, reply) = call.execute(Access::Read.into(), read).await?;
     let OperationResult::LeasePage(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     let milliseconds = |duration: Nanos| (duration.0 / Nanos::millis(1).0).cast_signed();
@@ -90,7 +90,7 @@ pub async fn leases(call: &Call, query: LeasesRequest) -> Result<LeasesResponse,
         owner: row.granted.author.user().unwrap_or_default().to_owned(),
         key_count: row.key_count.cast_signed(),
         first_key: row.pair.map(|pair| reply.slice_ref(pair.key)).unwrap_or_default(),
-        author: author(row.granted.author),
+        author: to_author_message(row.granted.author),
     };
     let limit = usize::try_from(query.limit).ok().filter(|limit| (1..LISTED_LEASES_MAX).contains(limit));
     let mut rows = page.rows.items();

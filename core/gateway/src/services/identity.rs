@@ -15,7 +15,7 @@ pub async fn who_am_i(call: &Call, _: WhoAmIRequest) -> Result<WhoAmIResponse, E
         Principal::LoggedIn { name, .. } => (name, false),
         Principal::Nobody | Principal::Rejected | Principal::Member => ("", false),
     };
-    Ok(call.with_member(|member| {
+    Ok(call.with_member_status(|member| {
         let leader = member.status.leader.filter(|leader| member.status.reachable.contains(leader));
         WhoAmIResponse {
             user: user.to_owned(),

@@ -1,15 +1,15 @@
 //! The service `KV`: reads, writes, transactions and compaction.
 
 use super::{
-    OperationResult, key_value, keys, large_writes,
-    long_ranges::Pages,
+    OperationResult, decode_reply, encode_request, key_range, large_writes,
+    long_ranges::RangePages,
     only_result,
-    ranges::{self, PartialRange, ReadStrategy, Snapshot},
-    request, results,
+    ranges::{self, PartialRange, ReadSnapshot, ReadStrategy},
+    to_key_value,
     transactions::{self, PartialTxn},
 };
 use crate::{
-    calls::{Call, LongReply},
+    calls::{Call, LongReplyPermit},
     error::{self, Error},
     messages::etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -29,10 +29,10 @@ pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, mut partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
     let header = call.header(revision);
-    let snapshot = Snapshot::at(revision);
+    let snapshot = ReadSnapshot::at(revision);
     if partial.is_long() {
         let reply = async move {
-            let pages = Pages::open(call, request, snapshot, Some(partial)).await?;
+            let pages = RangePages::open(call, request, snapshot, Some(partial)).await?;
             pages.response(call, header).await?.send(call).await
         };
         return Box::pin(reply).await;
@@ -52,9 +52,9 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     let read = async |strategy| read_first_page(call, &request, strategy).await;
     let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
     let header = call.header(revision);
-    let snapshot = Snapshot::at(revision);
+    let snapshot = ReadSnapshot::at(revision);
     let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
-    let mut pages = Pages::open(call, request, snapshot, Some(partial)).await?;
+    let mut pages = RangePages::open(call, request, snapshot, Some(partial)).await?;
     // Hold each page back until a later page with pairs is read, because only that shows that it is not the last one.
     let mut last_page = Vec::new();
     while let Some(page) = pages.next(call).await? {
@@ -72,17 +72,17 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
 }
 
 /// Reads the first page of a reply. If `is_long` says that the reply is long, the call also needs a permit
-/// ([`LongReply`]). If the call has to wait for the permit, it drops the page to free the memory, and reads the page
-/// again afterwards.
+/// ([`LongReplyPermit`]). If the call has to wait for the permit, it drops the page to free the memory, and reads the
+/// page again afterwards.
 pub(super) async fn begin_read<T>(
     call: &Call,
     read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,
     is_long: impl Fn(&T) -> bool,
-) -> Result<(Revision, T, Option<LongReply>), Error> {
+) -> Result<(Revision, T, Option<LongReplyPermit>), Error> {
     let mut permit = None;
     loop {
         let (revision, partial) = ReadStrategy::with_fallback(&read).await?;
-        if !is_long(&partial) || permit.get_or_insert_with(|| LongReply::request(call)).try_acquire() {
+        if !is_long(&partial) || permit.get_or_insert_with(|| LongReplyPermit::request(call)).try_acquire() {
             return Ok((revision, partial, permit));
         }
         drop(partial);
@@ -103,7 +103,7 @@ async fn read_first_page(
         HEALTH_KEY => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,
     };
-    Ok((revision, ranges::decode_results(request, strategy, &reply, &mut results(&reply)?.into_iter())?))
+    Ok((revision, ranges::decode_results(request, strategy, &reply, &mut decode_reply(&reply)?.into_iter())?))
 }
 
 pub(super) fn check_put(request: &PutRequest) -> Result<(), Error> {
@@ -135,16 +135,16 @@ pub(super) fn put_response(
     result: &OperationResult<'_>,
 ) -> Result<PutResponse, Error> {
     let OperationResult::Written { previous } = result else { return Err(error::UNEXPECTED_REPLY) };
-    Ok(PutResponse { header, prev_kv: previous.map(|pair| key_value(reply, pair)) })
+    Ok(PutResponse { header, prev_kv: previous.map(|pair| to_key_value(reply, pair)) })
 }
 
 pub async fn put(call: &Call, put: PutRequest) -> Result<(), Error> {
     check_put(&put)?;
-    write(call, request(put_operation(&put)), Request::RequestPut(put), put_response).await
+    write(call, encode_request(put_operation(&put)), Request::RequestPut(put), put_response).await
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
-    Operation::Delete { keys: keys(&request.key, &request.range_end), limit: u32::MAX, previous: request.prev_kv }
+    Operation::Delete { keys: key_range(&request.key, &request.range_end), limit: u32::MAX, previous: request.prev_kv }
 }
 
 pub(super) fn delete_response(
@@ -153,7 +153,7 @@ pub(super) fn delete_response(
     result: &OperationResult<'_>,
 ) -> Result<DeleteRangeResponse, Error> {
     let OperationResult::Deleted(deleted) = result else { return Err(error::UNEXPECTED_REPLY) };
-    let prev_kvs = deleted.pairs.items().map(|pair| key_value(reply, pair)).collect();
+    let prev_kvs = deleted.pairs.items().map(|pair| to_key_value(reply, pair)).collect();
     Ok(DeleteRangeResponse { header, deleted: deleted.count.cast_signed(), prev_kvs })
 }
 
@@ -161,7 +161,7 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<(), Error
     if delete.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    write(call, request(delete_operation(&delete)), Request::RequestDeleteRange(delete), delete_response).await
+    write(call, encode_request(delete_operation(&delete)), Request::RequestDeleteRange(delete), delete_response).await
 }
 
 /// Executes one put or deletion, and replies. `payload` is `request`, encoded as an operation of the store.
@@ -174,7 +174,7 @@ async fn write<R: Message>(
     let (revision, reply) = call.execute(ExecutionMode::Write, payload).await?;
     match only_result(&reply) {
         Err(error) if error.kind == error::Kind::RequestTooLarge => {
-            return Box::pin(large_writes::single(call, request)).await;
+            return Box::pin(large_writes::put_or_delete(call, request)).await;
         }
         result => call.reply(&response(call.header(revision), &reply, &result?)?),
     }
@@ -214,9 +214,9 @@ pub(super) async fn execute_transaction(
 
 /// The revision of the last compaction. Before the first compaction, this is -1, as in etcd.
 fn compacted_revision(call: &Call) -> i64 {
-    call.with_member(
-        |member| if member.oldest_revision == Revision(0) { -1 } else { member.oldest_revision.0.cast_signed() },
-    )
+    call.with_member_status(|member| {
+        if member.oldest_revision == Revision(0) { -1 } else { member.oldest_revision.0.cast_signed() }
+    })
 }
 
 pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<CompactionResponse, Error> {
@@ -224,7 +224,7 @@ pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<Compacti
         return Ok(CompactionResponse { header: call.header(call.current_revision().await?) });
     }
     let revision = Revision(compact.revision.max(0).cast_unsigned());
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(Operation::Compact { revision })).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, encode_request(Operation::Compact { revision })).await?;
     only_result(&reply)?;
     Ok(CompactionResponse { header: call.header(revision) })
 }

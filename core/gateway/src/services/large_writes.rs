@@ -11,11 +11,11 @@
 
 use super::{
     kv::execute_transaction,
-    ranges::{ReadStrategy, Snapshot},
-    transactions::{self, PartialTxn, Unread},
+    ranges::{ReadSnapshot, ReadStrategy},
+    transactions::{self, PartialTxn, PendingRead},
 };
 use crate::{
-    calls::{Call, LongReply},
+    calls::{Call, LongReplyPermit},
     error::{self, Error},
     messages::etcdserverpb::{
         RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
@@ -25,7 +25,7 @@ use crate::{
 use iosdb_core::Revision;
 
 /// Executes one put or deletion, and replies.
-pub(super) async fn single(call: &Call, request: Request) -> Result<(), Error> {
+pub(super) async fn put_or_delete(call: &Call, request: Request) -> Result<(), Error> {
     let transaction = TxnRequest { success: vec![RequestOp { request: Some(request) }], ..Default::default() };
     let (revision, mut partial, _permit) = execute(call, &transaction, false).await?;
     let mut response = partial.response.responses.pop().and_then(|operation| operation.response);
@@ -52,11 +52,11 @@ async fn execute(
     call: &Call,
     transaction: &TxnRequest,
     has_overlap: bool,
-) -> Result<(Revision, PartialTxn, Option<LongReply>), Error> {
+) -> Result<(Revision, PartialTxn, Option<LongReplyPermit>), Error> {
     let mut write = transaction.clone();
     remove_reads(&mut write);
     // Acquire the permit before writing, so that a call that times out here has changed nothing.
-    let mut permit = (write != *transaction).then(|| LongReply::request(call));
+    let mut permit = (write != *transaction).then(|| LongReplyPermit::request(call));
     if let Some(permit) = &mut permit {
         permit.wait(call).await?;
     }
@@ -65,11 +65,11 @@ async fn execute(
     let mut executed = Vec::new();
     collect_executed(transaction, &partial.response, &mut executed);
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);
-    let mut snapshot = Snapshot::at(Revision(revision.0 - u64::from(has_changes)));
+    let mut snapshot = ReadSnapshot::at(Revision(revision.0 - u64::from(has_changes)));
     for (position, (request, response)) in executed.into_iter().enumerate() {
         partial
             .unread
-            .extend(removed_read(request).map(|range| (position, Unread { range, snapshot, first_read: None })));
+            .extend(removed_read(request).map(|range| (position, PendingRead { range, snapshot, first_read: None })));
         snapshot.changes += changes_of(response);
     }
     Ok((revision, partial, permit))

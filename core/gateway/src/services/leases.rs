@@ -1,13 +1,12 @@
 //! The `Lease` service of etcd.
 
 use super::{
-    OperationResult, decode,
+    OperationResult, decode, encode_request,
     kv::begin_read,
-    long_messages::{Items, LongMessage},
-    long_ranges::Pages,
+    long_messages::{LongMessage, PairEncoding},
+    long_ranges::RangePages,
     only_result,
-    ranges::Snapshot,
-    request,
+    ranges::ReadSnapshot,
 };
 use crate::{
     calls::Call,
@@ -38,11 +37,11 @@ const REFRESHES_IN_FLIGHT_MAX: usize = 16;
 /// The TTL that a keep-alive stream assumes until it has seen a shorter one.
 const UNKNOWN_TTL: Nanos = Nanos::secs(15);
 
-fn lease(id: i64) -> LeaseId {
+fn to_lease_id(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
 }
 
-fn seconds(duration: Nanos) -> i64 {
+fn whole_seconds(duration: Nanos) -> i64 {
     (duration.0 / Nanos::secs(1).0).cast_signed()
 }
 
@@ -52,17 +51,18 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     }
     // Grant at least one second: the protocol counts in whole seconds, and could not report a shorter TTL.
     let ttl = Nanos::secs(grant.ttl.max(1).cast_unsigned());
-    let (revision, reply) =
-        call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
+    let (revision, reply) = call
+        .execute(ExecutionMode::Write, encode_request(Operation::Grant { lease: to_lease_id(grant.id), ttl }))
+        .await?;
     let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     let header = call.header(revision);
     let id = lease.0.cast_signed();
-    Ok(LeaseGrantResponse { header, id, ttl: seconds(ttl), error: String::new() })
+    Ok(LeaseGrantResponse { header, id, ttl: whole_seconds(ttl), error: String::new() })
 }
 
 pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Error> {
-    let operation = Operation::Revoke { lease: lease(revoke.id) };
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
+    let operation = Operation::Revoke { lease: to_lease_id(revoke.id) };
+    let (revision, reply) = call.execute(ExecutionMode::Write, encode_request(operation)).await?;
     only_result(&reply)?;
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
@@ -70,17 +70,17 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
 type RefreshResult = Result<(Revision, Bytes), Error>;
 
 /// A batch of keep-alives that is being executed.
-struct Refresh<'c> {
+struct RefreshBatch<'c> {
     ids: Vec<i64>,
     execution: Pin<Box<dyn Future<Output = RefreshResult> + 'c>>,
     result: Option<RefreshResult>,
 }
 
-impl<'c> Refresh<'c> {
+impl<'c> RefreshBatch<'c> {
     /// Starts to refresh the leases `ids`. `timeout` is how long the refresh may take while the member is unavailable.
     fn new(call: &'c Call, ids: Vec<i64>, timeout: Nanos) -> Self {
-        let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
-        let payload = request(Operation::Refresh { leases: List::new(&leases) });
+        let leases = encode_list(&ids.iter().copied().map(to_lease_id).collect::<Vec<_>>());
+        let payload = encode_request(Operation::Refresh { leases: List::new(&leases) });
         let execution = call.give_up_if_unavailable(timeout, call.execute_urgently(ExecutionMode::Write, payload));
         Self { ids, execution: Box::pin(execution), result: None }
     }
@@ -102,24 +102,24 @@ impl<'c> Refresh<'c> {
 /// A member that lags still forwards keep-alives, because its client may have no other endpoint. However, if the
 /// response takes a third of the TTL, the stream ends, so that the client can renew its lease elsewhere in time.
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
-    let mut in_flight: VecDeque<Refresh<'_>> = VecDeque::new();
+    let mut in_flight: VecDeque<RefreshBatch<'_>> = VecDeque::new();
     let mut waiting = Vec::new();
     let mut shortest_ttl = UNKNOWN_TTL;
     loop {
         call.allow_rejection();
         if in_flight.is_empty() && waiting.is_empty() {
-            let Some(first) = call.message().await else { return Ok(()) };
+            let Some(first) = call.next_message().await else { return Ok(()) };
             waiting.push(decode::<LeaseKeepAliveRequest>(first)?.id);
         }
-        while !call.record_limit("refresh_batch_max", waiting.len() >= call.limits().refresh_batch_max)
-            && let Some(message) = call.buffered_message()
+        while !call.record_limit_if("refresh_batch_max", waiting.len() >= call.limits().refresh_batch_max)
+            && let Some(message) = call.take_buffered_message()
         {
             waiting.push(decode::<LeaseKeepAliveRequest>(message)?.id);
         }
         // A client repeats a keep-alive until it gets a response. Those repetitions would only add load.
         let last_sent = in_flight.back().and_then(|refresh| refresh.ids.last());
         if in_flight.len() < REFRESHES_IN_FLIGHT_MAX && waiting.iter().any(|id| Some(id) != last_sent) {
-            in_flight.push_back(Refresh::new(call, std::mem::take(&mut waiting), Nanos(shortest_ttl.0 / 3)));
+            in_flight.push_back(RefreshBatch::new(call, std::mem::take(&mut waiting), Nanos(shortest_ttl.0 / 3)));
         }
         let mut pause = pin!(call.sleep(REFRESH_OVERLAP_DELAY));
         poll_fn(|context| {
@@ -127,7 +127,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
             if in_flight[0].result.is_some() { Poll::Ready(()) } else { pause.as_mut().poll(context) }
         })
         .await;
-        if let Some(Refresh { ids, result: Some(result), .. }) =
+        if let Some(RefreshBatch { ids, result: Some(result), .. }) =
             in_flight.pop_front_if(|oldest| oldest.result.is_some())
         {
             let (revision, reply) = result?;
@@ -137,7 +137,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
                 if ttl > Nanos::ZERO {
                     shortest_ttl = shortest_ttl.min(ttl);
                 }
-                call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
+                call.send(&LeaseKeepAliveResponse { header, id, ttl: whole_seconds(ttl) }).await;
             }
         }
     }
@@ -150,9 +150,9 @@ pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<
     let mut message = LongMessage::new(&response);
     drop(response);
     if let Some(rest) = rest {
-        let pages = Pages::open(call, rest, Snapshot::at(revision), None).await?;
+        let pages = RangePages::open(call, rest, ReadSnapshot::at(revision), None).await?;
         // 5 is the field number of `LeaseTimeToLiveResponse.keys`.
-        message.add_range(call, pages, Items::KeysOf { tag: 5, lease: lease(query.id) }).await?;
+        message.add_range(call, pages, PairEncoding::KeysOf { tag: 5, lease: to_lease_id(query.id) }).await?;
     }
     message.send(call).await
 }
@@ -162,11 +162,13 @@ async fn read_lease(
     call: &Call,
     &LeaseTimeToLiveRequest { id, keys }: &LeaseTimeToLiveRequest,
 ) -> Result<(Revision, (LeaseTimeToLiveResponse, Option<RangeRequest>)), Error> {
-    let operation = Operation::ShowLease { lease: lease(id), keys };
-    let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), request(operation)).await?;
+    let operation = Operation::ShowLease { lease: to_lease_id(id), keys };
+    let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), encode_request(operation)).await?;
     let not_found = LeaseTimeToLiveResponse { header: call.header(revision), id, ttl: -1, ..Default::default() };
     let (ttl, granted_ttl, keys, rest) = match only_result(&reply) {
-        Ok(OperationResult::Lease { ttl, left, keys, rest, .. }) => (seconds(left), seconds(ttl), keys, rest),
+        Ok(OperationResult::Lease { ttl, left, keys, rest, .. }) => {
+            (whole_seconds(left), whole_seconds(ttl), keys, rest)
+        }
         Ok(_) => return Err(error::UNEXPECTED_REPLY),
         Err(error) if error.kind == error::Kind::LeaseNotFound => return Ok((revision, (not_found, None))),
         Err(error) => return Err(error),
@@ -187,7 +189,7 @@ pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<(), Error> {
     let mut pages = Vec::new();
     let mut from = LeaseId::NONE;
     let header = loop {
-        let payload = request(Operation::Leases { from });
+        let payload = encode_request(Operation::Leases { from });
         let (revision, reply) = call.execute_or_read_locally(ExecutionMode::Read(ReadMode::Leader), payload).await?;
         call.charge_reply(reply.len())?;
         let OperationResult::Leases { leases: found, more } = only_result(&reply)? else {

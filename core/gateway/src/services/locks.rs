@@ -1,7 +1,7 @@
 //! etcd's service `Lock`, for clients that do not implement locking themselves. Its locks are compatible with those of
 //! `etcdctl lock` and `ios lock`.
 
-use super::{OperationResult, only_result, recipes::RecipeDriver, request};
+use super::{OperationResult, encode_request, only_result, recipes::RecipeDriver};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -46,7 +46,7 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
         return Ok(LeaseId(lease.cast_unsigned()));
     }
     let (_, reply) = call
-        .execute(ExecutionMode::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL }))
+        .execute(ExecutionMode::Write, encode_request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL }))
         .await?;
     let OperationResult::Granted { lease, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(lease)
@@ -66,7 +66,8 @@ pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse
 /// outage, it first pauses for about as long as the outage lasted, because the client may have cancelled the call, and
 /// the cancellation may still be delayed by TCP's retransmission backoff.
 pub(super) async fn release(call: &Call, key: &[u8], deletion: Operation<'_>) -> Result<Revision, Error> {
-    let (mut known_revision, timeout) = call.with_member(|member| (member.status.revision, member.status.timeout));
+    let (mut known_revision, timeout) =
+        call.with_member_status(|member| (member.status.revision, member.status.timeout));
     let late_at = call.now() + timeout;
     let deadline = call.request_deadline();
     loop {
@@ -88,7 +89,7 @@ pub(super) async fn write_if(
     write: Operation<'_>,
 ) -> Result<(Revision, bool), Error> {
     let transaction = Transaction::default().when(condition).then(write);
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, encode_request(transaction.operation())).await?;
     let OperationResult::Branch { succeeded, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok((revision, succeeded))
 }

@@ -3,7 +3,7 @@
 //! Both gRPC messages and nested protobuf messages are length-prefixed. So the key ranges in a long message are read
 //! twice: first to measure their encoded length, and then to send them at the client's pace.
 
-use super::long_ranges::Pages;
+use super::long_ranges::RangePages;
 use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, rejections::Limit, transport::ReplyPart};
 use iosdb_core::LeaseId;
 use prost::{
@@ -13,7 +13,7 @@ use prost::{
 
 /// How the key-value pairs of a range are encoded in a message. `tag` is the protobuf field number.
 #[derive(Clone, Copy)]
-pub(super) enum Items {
+pub(super) enum PairEncoding {
     Pairs {
         tag: u32,
     },
@@ -24,7 +24,7 @@ pub(super) enum Items {
     },
 }
 
-impl Items {
+impl PairEncoding {
     fn encoded_len(self, pairs: &[KeyValue]) -> usize {
         match self {
             Self::Pairs { tag } => encoding::message::encoded_len_repeated(tag, pairs),
@@ -52,8 +52,8 @@ enum Chunk {
     Encoded(Vec<u8>),
     /// A placeholder for a range, which is read again when the message is sent. `length` is its encoded length.
     Unread {
-        pages: Box<Pages>,
-        items: Items,
+        pages: Box<RangePages>,
+        items: PairEncoding,
         length: usize,
     },
 }
@@ -84,7 +84,12 @@ impl LongMessage {
 
     /// Adds a range, and reads it once to measure its encoded length. Returns the copy of `pages` that did this
     /// read, which has no pages left.
-    pub async fn add_range(&mut self, call: &Call, pages: Pages, items: Items) -> Result<Pages, Error> {
+    pub async fn add_range(
+        &mut self,
+        call: &Call,
+        pages: RangePages,
+        items: PairEncoding,
+    ) -> Result<RangePages, Error> {
         let mut measured = pages.clone();
         let mut length = 0;
         while let Some(pairs) = measured.next(call).await? {

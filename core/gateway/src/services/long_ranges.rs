@@ -6,9 +6,9 @@
 //!   because its first pass has already collected the values.
 
 use super::{
-    long_messages::{Items, LongMessage},
-    ranges::{self, PartialRange, ReadStrategy, Snapshot},
-    results,
+    decode_reply,
+    long_messages::{LongMessage, PairEncoding},
+    ranges::{self, PartialRange, ReadSnapshot, ReadStrategy},
 };
 use crate::{
     calls::Call,
@@ -27,16 +27,16 @@ const SORTED_PAGE_BYTES: usize = 128 << 10;
 
 /// A cursor over the pages of a range. A clone reads the same pairs again.
 #[derive(Clone)]
-pub(super) struct Pages {
+pub(super) struct RangePages {
     request: RangeRequest,
-    snapshot: Snapshot,
+    snapshot: ReadSnapshot,
     /// The pass over the range in key order. It also determines the response's fields `more` and `count`.
     scan: PartialRange,
-    source: Source,
+    source: PageSource,
 }
 
 #[derive(Clone)]
-enum Source {
+enum PageSource {
     /// Pages come directly from the scan.
     Ascending,
     /// Pages are read from last to first.
@@ -50,19 +50,19 @@ enum Source {
     Sorted { pairs: Rc<Vec<KeyValue>>, position: usize, needs_values: bool },
 }
 
-impl Pages {
+impl RangePages {
     /// `first_read` holds the first page, if it was already read at `snapshot`.
     pub async fn open(
         call: &Call,
         request: RangeRequest,
-        snapshot: Snapshot,
+        snapshot: ReadSnapshot,
         first_read: Option<PartialRange>,
     ) -> Result<Self, Error> {
-        let order = if request.count_only { Order::default() } else { ranges::order(&request) };
+        let order = if request.count_only { Order::default() } else { ranges::sort_order_of(&request) };
         if order == Order::default() {
             let first_read = first_read.filter(|first_read| first_read.strategy == ReadStrategy::Paged);
             let scan = first_read.unwrap_or_else(|| PartialRange::unread(&request, ReadStrategy::Paged));
-            return Ok(Self { request, snapshot, scan, source: Source::Ascending });
+            return Ok(Self { request, snapshot, scan, source: PageSource::Ascending });
         }
         drop(first_read);
         let truncates_first = ranges::truncates_before_sort(&request);
@@ -75,14 +75,14 @@ impl Pages {
                 call.charge_reply(size_of::<(Bytes, usize)>() + first.key.len())?;
                 pages.push((Bytes::copy_from_slice(&first.key), pairs.len()));
             }
-            Source::Descending {
+            PageSource::Descending {
                 pages,
                 limit_left: if request.limit > 0 { request.limit as usize } else { usize::MAX },
             }
         } else {
             let needs_values = !request.keys_only && order.by != SortBy::Value;
             let scan_request = RangeRequest { keys_only: request.keys_only || needs_values, ..request.clone() };
-            Source::Sorted {
+            PageSource::Sorted {
                 pairs: Rc::new(scan.read_sorted(call, &scan_request, snapshot).await?),
                 position: 0,
                 needs_values,
@@ -95,8 +95,8 @@ impl Pages {
     pub async fn next(&mut self, call: &Call) -> Result<Option<Vec<KeyValue>>, Error> {
         let Self { request, snapshot, scan, source } = self;
         match source {
-            Source::Ascending => scan.next_page(call, request, *snapshot).await,
-            Source::Descending { pages, limit_left } => {
+            PageSource::Ascending => scan.next_page(call, request, *snapshot).await,
+            PageSource::Descending { pages, limit_left } => {
                 let Some((key, count)) = pages.pop().filter(|_| *limit_left > 0) else { return Ok(None) };
                 // The store may end its page earlier than in the first pass, because its scan also visits the keys that
                 // were created after the first pass.
@@ -111,7 +111,7 @@ impl Pages {
                 *limit_left -= pairs.len();
                 Ok(Some(pairs))
             }
-            Source::Sorted { pairs, position, needs_values } => {
+            PageSource::Sorted { pairs, position, needs_values } => {
                 let page = match first_page(&pairs[*position..]) {
                     [] => return Ok(None),
                     page if *needs_values => read_values(call, page, snapshot.for_request(request)).await?,
@@ -133,7 +133,7 @@ impl Pages {
     pub async fn response(self, call: &Call, header: Option<ResponseHeader>) -> Result<LongMessage, Error> {
         let mut message = LongMessage::new(&RangeResponse { header, ..Default::default() });
         // 2 is the field number of `RangeResponse.kvs`.
-        let measured = message.add_range(call, self, Items::Pairs { tag: 2 }).await?;
+        let measured = message.add_range(call, self, PairEncoding::Pairs { tag: 2 }).await?;
         message.add_fields(&measured.totals(call).await?);
         Ok(message)
     }
@@ -150,9 +150,9 @@ fn first_page(pairs: &[KeyValue]) -> &[KeyValue] {
 }
 
 /// Reads the values for the longest prefix of `pairs` that fits into one store reply.
-async fn read_values(call: &Call, pairs: &[KeyValue], snapshot: Snapshot) -> Result<Vec<KeyValue>, Error> {
+async fn read_values(call: &Call, pairs: &[KeyValue], snapshot: ReadSnapshot) -> Result<Vec<KeyValue>, Error> {
     let reply = snapshot.read(call, pairs.iter().map(|pair| Range::new(Keys::One(&pair.key)))).await?;
-    let found = results(&reply)?.into_iter().map_while(|result| ranges::expect_found(Some(result)).ok()?.first());
-    let page: Vec<_> = found.map(|pair| super::key_value(&reply, pair)).collect();
+    let found = decode_reply(&reply)?.into_iter().map_while(|result| ranges::expect_found(Some(result)).ok()?.first());
+    let page: Vec<_> = found.map(|pair| super::to_key_value(&reply, pair)).collect();
     if page.is_empty() { Err(error::UNEXPECTED_REPLY) } else { Ok(page) }
 }

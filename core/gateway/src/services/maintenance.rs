@@ -1,7 +1,7 @@
 //! The service `Maintenance`. Ios has nothing to defragment, so `Defragment` does nothing. `Snapshot` sends a
 //! [database of etcd](crate::database), and `Alarm` is in [`super::alarms`].
 
-use super::{OperationResult, alarms, only_result, request};
+use super::{OperationResult, alarms, encode_request, only_result};
 use crate::{
     calls::Call,
     database::{Layout, Writer},
@@ -30,7 +30,7 @@ const RETRY_DELAY: Nanos = Nanos::millis(20);
 const BLOB_BYTES_MAX: usize = 1 << 20;
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
-    Ok(call.with_member(|member| {
+    Ok(call.with_member_status(|member| {
         let status = &member.status;
         let no_leader = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
         let size = member.usage.database_bytes().cast_signed();
@@ -64,13 +64,13 @@ pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResp
 
 /// Transfers leadership. The target may be the current leader. As in etcd, the reply has no header.
 pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
-    let members = call.with_member(|member| member.status.members.clone());
+    let members = call.with_member_status(|member| member.status.members.clone());
     let target = members.into_iter().find(|node| member_id(*node) == transfer.target_id);
     let target: NodeId = target.ok_or(error::BAD_TRANSFEREE)?;
-    if call.with_member(|member| member.status.node == target && member.status.leader == Some(target)) {
+    if call.with_member_status(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
     }
-    match call.change_cluster(Admin::Transfer { to: Some(target) }).await? {
+    match call.request_cluster_change(Admin::Transfer { to: Some(target) }).await? {
         ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
         ClientResponse::Rejected { rejection: Rejection::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
         ClientResponse::Rejected { rejection, .. } => Err(rejection.into()),
@@ -90,7 +90,7 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
     loop {
         let range = Range { at, ..Range::new(Keys::From(&from)) };
         let (current, reply) =
-            call.execute(ExecutionMode::Read(ReadMode::Stale), request(Operation::Range(range))).await?;
+            call.execute(ExecutionMode::Read(ReadMode::Stale), encode_request(Operation::Range(range))).await?;
         if at == Revision(0) {
             at = current;
         }
@@ -120,7 +120,7 @@ pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
 
 pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse, Error> {
     let (hash, at, current) = hash_at(call, Revision(query.revision.max(0).cast_unsigned())).await?;
-    let compacted = call.with_member(|member| member.oldest_revision);
+    let compacted = call.with_member_status(|member| member.oldest_revision);
     Ok(HashKvResponse {
         header: call.header(current),
         hash,
@@ -134,19 +134,19 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 /// no leader, the backup contains only what this member has applied. That way, data can be saved even from a cluster
 /// without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
-    call.message().await.ok_or(error::MISSING_REQUEST)?;
+    call.next_message().await.ok_or(error::MISSING_REQUEST)?;
     // Get the revision with a write, not a read. A member cannot take a snapshot of an empty log, and the write
     // adds a log entry.
     let current = call.current_or_local_revision(ExecutionMode::Write).await?;
-    if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
+    if call.with_member_status(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
     let snapshot = durable_snapshot(call, current).await?;
     let (cluster, member, unix_ns) =
-        call.with_member(|member| (member.status.cluster, member.status.node, member.unix_ns));
+        call.with_member_status(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
     let (layout, mut remaining_bytes, mut first_block) =
-        measure(call, snapshot.meta, Writer::new(head.clone())).await?;
+        measure_database(call, snapshot.meta, Writer::new(head.clone())).await?;
     if layout.non_bcrypt_hashes > 0 {
         let users = layout.non_bcrypt_hashes;
         tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
@@ -183,7 +183,11 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 }
 
 /// Converts a snapshot without sending it. Returns its layout, its length without the checksum, and its first block.
-async fn measure(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<(Layout, u64, Option<Bytes>), Error> {
+async fn measure_database(
+    call: &Call,
+    meta: SnapshotMeta,
+    mut writer: Writer,
+) -> Result<(Layout, u64, Option<Bytes>), Error> {
     let mut length = 0;
     let mut first_block = None;
     for number in 0..meta.blocks() {
@@ -208,7 +212,8 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
     let mut last_written = None;
     let mut deadline = call.now() + call.limits().wait_timeout;
     while call.now() < deadline {
-        let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
+        let (member_revision, applied) =
+            call.with_member_status(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {
             let above = *index_min.get_or_insert(applied);
             match call.query_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {

@@ -175,13 +175,13 @@ fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Error> {
 // ---- Translation between the messages of etcd and those of the store.
 
 /// Encodes a request with one operation.
-fn request(operation: Operation<'_>) -> Bytes {
+fn encode_request(operation: Operation<'_>) -> Bytes {
     encode_list(&[operation]).into()
 }
 
 /// The keys from `key` to `range_end`, as etcd defines them: an empty end selects only `key`, and the end `\0` selects
 /// all keys from `key` on.
-fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
+fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     match range_end {
         b"" => Keys::One(key),
         b"\0" => Keys::From(key),
@@ -191,7 +191,7 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
 
 /// The result of each operation in a reply of the store. A retried request gets a [`Reply::Summary`], without results,
 /// if the original reply was too long for the session to cache. Such a request is reported as timed out.
-fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
+fn decode_reply(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),
         Ok(Reply::Rejected(cause)) => Err(cause.into()),
@@ -202,11 +202,11 @@ fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
 
 /// The result of a request with one operation.
 fn only_result(reply: &Bytes) -> Result<OperationResult<'_>, Error> {
-    results(reply)?.pop().ok_or(error::UNEXPECTED_REPLY)
+    decode_reply(reply)?.pop().ok_or(error::UNEXPECTED_REPLY)
 }
 
 /// A key-value pair in etcd's form. Key and value share the memory of the reply.
-fn key_value(reply: &Bytes, pair: Pair<'_>) -> KeyValue {
+fn to_key_value(reply: &Bytes, pair: Pair<'_>) -> KeyValue {
     KeyValue {
         key: reply.slice_ref(pair.key),
         create_revision: pair.metadata.created.0.cast_signed(),

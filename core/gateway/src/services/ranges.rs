@@ -9,7 +9,7 @@
 //!
 //! A response with several pages is encoded and sent page by page: see [`super::long_ranges`].
 
-use super::{OperationResult, key_value, keys, only_result};
+use super::{OperationResult, key_range, only_result, to_key_value};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -23,7 +23,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::ExecutionMode, message::ReadMode};
-use iosdb_store::{Codec as _, Found, Operation, Order, Part, Range, SortBy};
+use iosdb_store::{Codec as _, Operation, Order, Part, Range, RangeResult, SortBy};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl ReadStrategy {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::SortInGateway)?;
         // The store scans only a limited number of keys, so it may stop without knowing whether another key follows.
         // Requesting one extra key shows whether there are more.
-        let may_stop_early = self == Self::Paged && order(request) == Order::default();
+        let may_stop_early = self == Self::Paged && sort_order_of(request) == Order::default();
         Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
     }
 
@@ -84,7 +84,7 @@ pub(super) fn read_mode(is_serializable: bool) -> ExecutionMode {
 
 /// Appends the operations for a request: one, or two if the keys also have to be counted.
 pub(super) fn encode_operations(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
-    Operation::Range(range(request, strategy, 0)).encode(out);
+    Operation::Range(range_operation(request, strategy, 0)).encode(out);
     if strategy.counts_in_first_request(request) {
         Operation::Range(count_range(request)).encode(out);
     }
@@ -98,7 +98,7 @@ pub(super) fn needs_count(request: &RangeRequest) -> bool {
 
 /// Whether the method `RangeStream` supports the request.
 pub(super) fn can_stream(request: &RangeRequest) -> bool {
-    order(request) == Order::default() && !is_filtered(request)
+    sort_order_of(request) == Order::default() && !is_filtered(request)
 }
 
 fn is_filtered(request: &RangeRequest) -> bool {
@@ -115,11 +115,11 @@ pub(super) fn truncates_before_sort(request: &RangeRequest) -> bool {
 
 fn count_range(request: &RangeRequest) -> Range<'_> {
     let at = Revision(request.revision.max(0).cast_unsigned());
-    Range { at, part: Part::Count, ..Range::new(keys(&request.key, &request.range_end)) }
+    Range { at, part: Part::Count, ..Range::new(key_range(&request.key, &request.range_end)) }
 }
 
 /// The operation that reads a range, given that earlier pages have yielded `returned` keys.
-fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range<'_> {
+fn range_operation(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range<'_> {
     if request.count_only {
         return count_range(request);
     }
@@ -130,10 +130,10 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range
     };
     let limit = strategy.limit(request);
     let is_sorted_in_gateway = strategy.sorts_in_gateway(request);
-    let needs_values = is_sorted_in_gateway && order(request).by == SortBy::Value;
+    let needs_values = is_sorted_in_gateway && sort_order_of(request).by == SortBy::Value;
     Range {
         limit: limit.and_then(|limit| u32::try_from(limit - returned).ok()).unwrap_or(u32::MAX),
-        order: if is_sorted_in_gateway { Order::default() } else { order(request) },
+        order: if is_sorted_in_gateway { Order::default() } else { sort_order_of(request) },
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
         modified: revision_bounds(request.min_mod_revision, request.max_mod_revision),
         created: revision_bounds(request.min_create_revision, request.max_create_revision),
@@ -142,7 +142,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range
 }
 
 /// The sort order of a request. As in etcd, an unknown sort order leaves the result in key order.
-pub(super) fn order(request: &RangeRequest) -> Order {
+pub(super) fn sort_order_of(request: &RangeRequest) -> Order {
     if SortOrder::try_from(request.sort_order).is_err() {
         return Order::default();
     }
@@ -159,12 +159,12 @@ pub(super) fn order(request: &RangeRequest) -> Order {
 /// The point in history at which all pages of a range are read: `revision`, plus the first `changes` changes of the
 /// next revision.
 #[derive(Clone, Copy)]
-pub(super) struct Snapshot {
+pub(super) struct ReadSnapshot {
     pub revision: Revision,
     pub changes: u64,
 }
 
-impl Snapshot {
+impl ReadSnapshot {
     pub fn at(revision: Revision) -> Self {
         Self { revision, changes: 0 }
     }
@@ -214,7 +214,7 @@ pub(super) fn decode_results<'a>(
     Ok(partial)
 }
 
-pub(super) fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
+pub(super) fn expect_found(result: Option<OperationResult<'_>>) -> Result<RangeResult<'_>, Error> {
     match result {
         Some(OperationResult::Found(found)) => Ok(found),
         _ => Err(error::UNEXPECTED_REPLY),
@@ -222,12 +222,12 @@ pub(super) fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<
 }
 
 /// The first key of the next page, if there is one.
-fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
+fn next_page_key(reply: &Bytes, found: &RangeResult<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
 /// Deep-copies a pair, so that its page can be freed.
-fn copy_of(pair: KeyValue) -> KeyValue {
+fn deep_copy(pair: KeyValue) -> KeyValue {
     KeyValue { key: Bytes::copy_from_slice(&pair.key), value: Bytes::copy_from_slice(&pair.value), ..pair }
 }
 
@@ -245,14 +245,14 @@ impl PartialRange {
         Self { response, strategy, returned: 0, next_read_key, next_count_key }
     }
 
-    fn add_page(&mut self, request: &RangeRequest, reply: &Bytes, found: &Found<'_>) {
+    fn add_page(&mut self, request: &RangeRequest, reply: &Bytes, found: &RangeResult<'_>) {
         if request.count_only {
             return self.add_count(reply, found);
         }
         // If the continuation key takes up most of the page, copy the pairs out. Otherwise the pairs would keep the
         // whole reply in memory, which is much larger than the memory that is accounted for them.
-        let keep = if found.next.len() > reply.len() / 2 { copy_of } else { std::convert::identity };
-        self.response.kvs.extend(found.pairs.items().map(|pair| keep(key_value(reply, pair))));
+        let keep = if found.next.len() > reply.len() / 2 { deep_copy } else { std::convert::identity };
+        self.response.kvs.extend(found.pairs.items().map(|pair| keep(to_key_value(reply, pair))));
         self.returned += found.count;
         let is_full = self.strategy.limit(request).is_some_and(|limit| self.returned >= limit);
         self.next_read_key = next_page_key(reply, found)
@@ -270,7 +270,7 @@ impl PartialRange {
         }
     }
 
-    fn add_count(&mut self, reply: &Bytes, found: &Found<'_>) {
+    fn add_count(&mut self, reply: &Bytes, found: &RangeResult<'_>) {
         self.response.count += found.count.cast_signed();
         self.next_count_key = next_page_key(reply, found);
     }
@@ -280,10 +280,11 @@ impl PartialRange {
     }
 
     /// Adds the next page to the response. Returns false if there is none.
-    async fn read_page(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<bool, Error> {
+    async fn read_page(&mut self, call: &Call, request: &RangeRequest, snapshot: ReadSnapshot) -> Result<bool, Error> {
         let Some(key) = self.next_read_key.take() else { return Ok(false) };
         let rest = RangeRequest { key, ..request.clone() };
-        let reply = snapshot.for_request(request).read(call, [range(&rest, self.strategy, self.returned)]).await?;
+        let reply =
+            snapshot.for_request(request).read(call, [range_operation(&rest, self.strategy, self.returned)]).await?;
         self.add_page(request, &reply, &expect_found(Some(only_result(&reply)?))?);
         Ok(true)
     }
@@ -293,7 +294,7 @@ impl PartialRange {
         &mut self,
         call: &Call,
         request: &RangeRequest,
-        snapshot: Snapshot,
+        snapshot: ReadSnapshot,
     ) -> Result<Option<Vec<KeyValue>>, Error> {
         let has_page = !self.response.kvs.is_empty() || self.read_page(call, request, snapshot).await?;
         Ok(has_page.then(|| std::mem::take(&mut self.response.kvs)))
@@ -303,7 +304,7 @@ impl PartialRange {
         &mut self,
         call: &Call,
         request: &RangeRequest,
-        snapshot: Snapshot,
+        snapshot: ReadSnapshot,
     ) -> Result<(), Error> {
         while let Some(key) = self.next_count_key.take() {
             let reply = snapshot
@@ -325,7 +326,7 @@ impl PartialRange {
         &mut self,
         call: &Call,
         request: &RangeRequest,
-        snapshot: Snapshot,
+        snapshot: ReadSnapshot,
     ) -> Result<Vec<KeyValue>, Error> {
         let mut charged_pairs = 0;
         let mut charged_bytes = 0;
@@ -354,7 +355,7 @@ impl PartialRange {
                 // merged, where 2^k is the highest power of two that divides n. The standard library's sort detects the
                 // runs that are already sorted.
                 let merged_pages = 1 << page_starts.len().trailing_zeros();
-                sort(order(request), &mut self.response.kvs[page_starts[page_starts.len() - merged_pages]..]);
+                sort(sort_order_of(request), &mut self.response.kvs[page_starts[page_starts.len() - merged_pages]..]);
             }
         }
         self.sort_and_truncate(request);
@@ -363,7 +364,12 @@ impl PartialRange {
 
     /// Waits until there is memory for a vector of all pairs, and allocates the vector once: growing it step by step
     /// could double its memory use. Returns the bytes charged for the vector. Keys and values are charged later.
-    async fn reserve_all(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<usize, Error> {
+    async fn reserve_all(
+        &mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: ReadSnapshot,
+    ) -> Result<usize, Error> {
         let mut counted = Self::unread(&RangeRequest { count_only: true, ..request.clone() }, self.strategy);
         counted.count_remaining(call, request, snapshot).await?;
         let pairs = &mut self.response.kvs;
@@ -383,10 +389,10 @@ impl PartialRange {
             return false;
         }
         if self.strategy.sorts_in_gateway(request) {
-            sort(order(request), pairs);
+            sort(sort_order_of(request), pairs);
         }
         pairs.truncate(limit);
-        *pairs = pairs.drain(..).map(copy_of).collect();
+        *pairs = pairs.drain(..).map(deep_copy).collect();
         true
     }
 
@@ -402,7 +408,7 @@ impl PartialRange {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
         if self.strategy.sorts_in_gateway(request) {
-            sort(order(request), &mut self.response.kvs);
+            sort(sort_order_of(request), &mut self.response.kvs);
         }
         if request.limit > 0 {
             self.response.kvs.truncate(request.limit as usize);

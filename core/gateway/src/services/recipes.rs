@@ -1,6 +1,6 @@
 //! Runs a [recipe](iosdb_store::recipes), such as the state machine of a lock or an election, inside an etcd call.
 
-use super::results;
+use super::decode_reply;
 use crate::{
     calls::{Call, CallEvent},
     error::{self, Error},
@@ -77,7 +77,9 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         self.step(RecipeInput::Outcome { request, outcome: outcome.clone() });
         match error::result_of(outcome) {
             Err(error) if error.is_denial() => Err(error),
-            result => Ok(result.and_then(|(revision, reply)| results(&reply).map(drop).map(|()| (revision, reply)))),
+            result => {
+                Ok(result.and_then(|(revision, reply)| decode_reply(&reply).map(drop).map(|()| (revision, reply))))
+            }
         }
     }
 

@@ -1,11 +1,11 @@
 //! Validates transactions before they are evaluated, and translates them for the store.
 
 use super::{
-    OperationResult, keys, kv,
-    long_messages::{Items, LongMessage},
-    long_ranges::Pages,
+    OperationResult, key_range, kv,
+    long_messages::{LongMessage, PairEncoding},
+    long_ranges::RangePages,
     only_result,
-    ranges::{self, PartialRange, ReadStrategy, Snapshot},
+    ranges::{self, PartialRange, ReadSnapshot, ReadStrategy},
 };
 use crate::{
     calls::Call,
@@ -116,7 +116,7 @@ fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Err
 
 /// The keys that a branch might put or delete.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     put_keys: BTreeSet<&'a [u8]>,
     deleted_ranges: Vec<Keys<'a>>,
     /// The single keys among `deleted_ranges`.
@@ -125,7 +125,7 @@ struct Writes<'a> {
     deleted_intervals: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
-impl<'a> Writes<'a> {
+impl<'a> WriteSet<'a> {
     fn delete(&mut self, keys: Keys<'a>) {
         self.deleted_ranges.push(keys);
         match keys {
@@ -162,12 +162,12 @@ impl<'a> Writes<'a> {
 /// Rejects a branch that might put one key twice, or both put and delete a key. Only one branch of a nested transaction
 /// is executed, so its two branches are allowed to put the same key. As in etcd, a nested transaction is allowed to
 /// delete a key that an earlier nested transaction puts.
-fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
+fn check_writes(operations: &[RequestOp]) -> Result<WriteSet<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
-    let mut writes = Writes::default();
+    let mut writes = WriteSet::default();
     for request in requests() {
         if let Request::RequestDeleteRange(delete) = request {
-            writes.delete(keys(&delete.key, &delete.range_end));
+            writes.delete(key_range(&delete.key, &delete.range_end));
         }
     }
     for request in requests() {
@@ -249,7 +249,7 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
             // Outside of a transaction, etcd treats a negative revision as the current one. Inside a transaction, a
             // negative revision below `compacted` counts as compacted.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
-                let keys = keys(&range.key, &range.range_end);
+                let keys = key_range(&range.key, &range.range_end);
                 Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(keys) }).encode(&mut out);
             }
             Request::RequestRange(range) => ranges::encode_operations(range, strategy, &mut out),
@@ -264,7 +264,7 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
 /// Translates a compare for the store. An operand that is missing, or whose type does not match the target, counts as 0
 /// or as empty.
 fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
-    let keys = keys(&compare.key, &compare.range_end);
+    let keys = key_range(&compare.key, &compare.range_end);
     // Builds a compare with the constant result `holds`. It works because no key has the version `u64::MAX`.
     let always = |holds| {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
@@ -310,9 +310,9 @@ fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
 // ---- Responses.
 
 /// Key-value pairs that remain to be read for a response: the result of a range, or the previous values of a write.
-pub(super) struct Unread {
+pub(super) struct PendingRead {
     pub range: RangeRequest,
-    pub snapshot: Snapshot,
+    pub snapshot: ReadSnapshot,
     /// The first page, if it was read already.
     pub first_read: Option<PartialRange>,
 }
@@ -322,7 +322,7 @@ pub(super) struct PartialTxn {
     pub response: TxnResponse,
     /// The outstanding reads in order, each with the position of its operation. Positions count the executed ranges,
     /// puts and deletions, including those in nested transactions.
-    pub unread: VecDeque<(usize, Unread)>,
+    pub unread: VecDeque<(usize, PendingRead)>,
 }
 
 pub(super) fn decode_result(
@@ -331,21 +331,21 @@ pub(super) fn decode_result(
     revision: Revision,
     reply: &Bytes,
 ) -> Result<PartialTxn, Error> {
-    let mut decoder = Decoder { strategy, revision, reply, position: 0, unread: VecDeque::new() };
-    let response = decoder.branch(transaction, only_result(reply)?)?;
+    let mut decoder = TxnDecoder { strategy, revision, reply, position: 0, unread: VecDeque::new() };
+    let response = decoder.decode_branch(transaction, only_result(reply)?)?;
     Ok(PartialTxn { response, unread: decoder.unread })
 }
 
-struct Decoder<'r> {
+struct TxnDecoder<'r> {
     strategy: ReadStrategy,
     revision: Revision,
     reply: &'r Bytes,
     position: usize,
-    unread: VecDeque<(usize, Unread)>,
+    unread: VecDeque<(usize, PendingRead)>,
 }
 
-impl Decoder<'_> {
-    fn branch(&mut self, transaction: &TxnRequest, result: OperationResult<'_>) -> Result<TxnResponse, Error> {
+impl TxnDecoder<'_> {
+    fn decode_branch(&mut self, transaction: &TxnRequest, result: OperationResult<'_>) -> Result<TxnResponse, Error> {
         let OperationResult::Branch { succeeded, outcomes } = result else { return Err(error::UNEXPECTED_REPLY) };
         let reply = self.reply;
         let operations = if succeeded { &transaction.success } else { &transaction.failure };
@@ -360,8 +360,9 @@ impl Decoder<'_> {
                         Response::ResponseRange(partial.finish(range))
                     } else {
                         let range = range.clone();
-                        let snapshot = Snapshot::at(self.revision);
-                        self.unread.push_back((self.position, Unread { range, snapshot, first_read: Some(partial) }));
+                        let snapshot = ReadSnapshot::at(self.revision);
+                        self.unread
+                            .push_back((self.position, PendingRead { range, snapshot, first_read: Some(partial) }));
                         Response::ResponseRange(Default::default())
                     }
                 }
@@ -369,7 +370,7 @@ impl Decoder<'_> {
                 Request::RequestDeleteRange(_) => {
                     Response::ResponseDeleteRange(kv::delete_response(None, reply, &next()?)?)
                 }
-                Request::RequestTxn(nested) => Response::ResponseTxn(self.branch(nested, next()?)?),
+                Request::RequestTxn(nested) => Response::ResponseTxn(self.decode_branch(nested, next()?)?),
             };
             self.position += usize::from(!matches!(response, Response::ResponseTxn(_)));
             responses.push(ResponseOp { response: Some(response) });
@@ -414,7 +415,7 @@ async fn long_transaction(
     call: &Call,
     mut transaction: TxnResponse,
     position: &mut usize,
-    unread: &mut VecDeque<(usize, Unread)>,
+    unread: &mut VecDeque<(usize, PendingRead)>,
 ) -> Result<LongMessage, Error> {
     let responses = std::mem::take(&mut transaction.responses);
     let mut message = LongMessage::new(&transaction);
@@ -445,10 +446,12 @@ async fn long_transaction(
 pub(super) async fn long_operation(
     call: &Call,
     response: Response,
-    unread: Option<Unread>,
+    unread: Option<PendingRead>,
 ) -> Result<LongMessage, Error> {
     let pages = match unread {
-        Some(Unread { range, snapshot, first_read }) => Some(Pages::open(call, range, snapshot, first_read).await?),
+        Some(PendingRead { range, snapshot, first_read }) => {
+            Some(RangePages::open(call, range, snapshot, first_read).await?)
+        }
         None => None,
     };
     // The tags are the field numbers of `prev_kv` and `prev_kvs`.
@@ -460,7 +463,7 @@ pub(super) async fn long_operation(
         (Response::ResponseTxn(_), _) => return Err(error::UNEXPECTED_REPLY),
     };
     if let Some((pages, tag)) = previous {
-        message.add_range(call, pages, Items::Pairs { tag }).await?;
+        message.add_range(call, pages, PairEncoding::Pairs { tag }).await?;
     }
     Ok(message)
 }

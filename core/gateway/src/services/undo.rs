@@ -23,9 +23,9 @@ const LISTED_BYTES_MAX: usize = 4 << 10;
 const MEMORY_FACTOR: usize = 4;
 
 pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Error> {
-    let first = revision(request.revision)?;
+    let first = positive_revision(request.revision)?;
     let mut end = Vec::new();
-    let last = if request.last_revision == 0 { first } else { revision(request.last_revision)? };
+    let last = if request.last_revision == 0 { first } else { positive_revision(request.last_revision)? };
     if last < first {
         return Err(Error::with_text(Code::InvalidArgument, "`last_revision` is below `revision`"));
     }
@@ -34,7 +34,7 @@ pub async fn undo(call: &Call, request: UndoRequest) -> Result<UndoResponse, Err
         false => Keys::One(&request.key),
     };
     let scope = Scope { first, last, deletions_only: request.deleted, with_leases: request.with_leases };
-    run(call, Planner::new(keys, scope), request.dry_run).await
+    run_undo(call, Planner::new(keys, scope), request.dry_run).await
 }
 
 pub async fn revert(call: &Call, request: RevertRequest) -> Result<UndoResponse, Error> {
@@ -42,17 +42,17 @@ pub async fn revert(call: &Call, request: RevertRequest) -> Result<UndoResponse,
         return Err(Error::with_text(Code::InvalidArgument, "`prefix` is missing"));
     }
     let last = Revision(request.last_revision.cast_unsigned());
-    let scope = Scope { last, ..Scope::after(revision(request.to_revision)?, request.with_leases) };
+    let scope = Scope { last, ..Scope::after(positive_revision(request.to_revision)?, request.with_leases) };
     let planner = Planner::new(Keys::with_prefix(&request.prefix, &request.cursor, &mut Vec::new()), scope);
-    run(call, planner, request.dry_run).await
+    run_undo(call, planner, request.dry_run).await
 }
 
-fn revision(number: i64) -> Result<Revision, Error> {
+fn positive_revision(number: i64) -> Result<Revision, Error> {
     let revision = (number > 0).then_some(Revision(number.cast_unsigned()));
     revision.ok_or_else(|| Error::with_text(Code::InvalidArgument, "a revision is missing, or below 1"))
 }
 
-async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<UndoResponse, Error> {
+async fn run_undo(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<UndoResponse, Error> {
     let deadline = call.now() + CALL_TIME;
     let mut counts = Counts::default();
     let mut steps = Vec::new();
@@ -73,7 +73,7 @@ async fn run(call: &Call, mut planner: Planner, is_dry_run: bool) -> Result<Undo
         }
         for step in applier.steps() {
             counts.add(step.action);
-            let steps_of_kind = if step.action.writes() { counts.written() } else { counts.left_alone() };
+            let steps_of_kind = if step.action.writes() { counts.written() } else { counts.skipped_count() };
             if steps_of_kind <= LISTED_STEPS_MAX {
                 let step = listed_step(step);
                 call.charge_memory(step.key.len() + step.value.len());
@@ -116,7 +116,7 @@ fn listed_step(Step { key, action, wanted, .. }: Step<'_>) -> UndoStep {
     UndoStep {
         key: truncated(key),
         action: action.name().to_owned(),
-        why: action.obstacle().unwrap_or_default().to_owned(),
+        why: action.skip_reason().unwrap_or_default().to_owned(),
         value: truncated(value),
         size: value.len() as i64,
     }

@@ -1,7 +1,7 @@
 //! The service `Usage`: which clients use the cluster, and which keys take up its space. The service `Events` is also
 //! here, because it is another cluster-wide query.
 
-use super::{only_result, request};
+use super::{encode_request, only_result};
 use crate::{
     calls::Call,
     code::Code,
@@ -60,7 +60,7 @@ pub async fn cluster_query<R: Message + Default>(call: &Call, topic: Topic) -> R
 
 async fn sizes(call: &Call, query: SizeQuery<'_>) -> Result<SizesResponse, Error> {
     let limit = if query.limit == 0 { ROWS_MAX } else { query.limit.min(ROWS_MAX) };
-    let payload = request(Operation::Sizes(SizeQuery { limit, ..query }));
+    let payload = encode_request(Operation::Sizes(SizeQuery { limit, ..query }));
     let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), payload).await?;
     call.charge_reply(reply.len())?;
     let OperationReply::Sizes(page) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };

@@ -9,7 +9,7 @@
 //! revision only when it has all of them. A progress notification for a revision is sent only after every event up to
 //! that revision. If the member rejects a watch temporarily, the gateway reopens the watch where the events stopped.
 
-use super::{decode, key_value, keys, request};
+use super::{decode, encode_request, key_range, to_key_value};
 use crate::{
     calls::{Call, CallEvent, translation_work},
     error::{self, Code, Error},
@@ -120,7 +120,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
             CallEvent::EndOfMessages => {}
             CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
             CallEvent::WatchRejected { watch, rejection } => stream.handle_rejection(watch, &rejection).await,
-            CallEvent::Timeout => stream.wake(),
+            CallEvent::Timeout => stream.run_timers(),
         }
     }
 }
@@ -139,7 +139,7 @@ impl WatchStream<'_> {
 
     async fn cancel(&mut self, id: i64) {
         if self.remove_watch(id) || self.ended_watches.remove(&id) {
-            self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.response() }).await;
+            self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.empty_response() }).await;
             self.report_progress().await;
         }
     }
@@ -157,13 +157,13 @@ impl WatchStream<'_> {
     }
 
     /// An empty response with the revision of this member.
-    fn response(&self) -> WatchResponse {
+    fn empty_response(&self) -> WatchResponse {
         WatchResponse { header: self.call.local_header(), ..Default::default() }
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
-        let keys = keys(key, &create.range_end);
+        let keys = key_range(key, &create.range_end);
         let rejection = if let Some(denial) = self.check_permission(keys).await {
             Some(cancel_reason(&denial).into())
         } else if create.start_revision < 0 {
@@ -177,7 +177,8 @@ impl WatchStream<'_> {
         if let Some(reason) = rejection {
             let watch_id = NO_WATCH;
             let cancel_reason = reason.into_owned();
-            let rejection = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
+            let rejection =
+                WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.empty_response() };
             self.call.send(&rejection).await;
             return Ok(());
         }
@@ -186,7 +187,7 @@ impl WatchStream<'_> {
                 let current = self.current_revision().await?;
                 (current.next(), self.call.header(current))
             }
-            start => (start, self.response().header),
+            start => (start, self.empty_response().header),
         };
         let has_filter = |filter| create.filters.contains(&(filter as i32));
         let no_puts = has_filter(FilterType::Noput);
@@ -227,7 +228,7 @@ impl WatchStream<'_> {
             return None;
         }
         // The store authorizes both branches, so a read in the untaken branch checks access without being executed.
-        let read = request(Transaction::default().otherwise(Operation::count(keys)).operation());
+        let read = encode_request(Transaction::default().otherwise(Operation::count(keys)).operation());
         self.call.authorize(read).await.err().filter(Error::is_denial)
     }
 
@@ -289,14 +290,14 @@ impl WatchStream<'_> {
             watch.parts.push(payload.clone());
         }
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
-            self.call.record_limit("reply_bytes_max", true);
+            self.call.record_limit_if("reply_bytes_max", true);
             let revision = watch.next_revision;
             let limit = self.call.limits().reply_bytes_max >> 20;
             let details = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
             let cancel_reason =
                 Error::limit_exceeded(Code::ResourceExhausted, Limit::ClientsMemory, details).text.into_owned();
             self.call.count_rejection(Limit::ClientsMemory);
-            return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
+            return self.end_watch(WatchResponse { watch_id: id, cancel_reason, ..self.empty_response() }).await;
         }
         if next > watch.next_revision && !watch.parts.is_empty() {
             watch.reported_revision = Revision(next.0 - 1);
@@ -306,7 +307,7 @@ impl WatchStream<'_> {
         watch.backoff = RETRY_DELAY;
         watch.consumed_bytes += payload.len() as u32;
         if watch.consumed_bytes >= self.call.limits().watch_credit_bytes / 2 {
-            self.call.record_limit("watch_credit_bytes", true);
+            self.call.record_limit_if("watch_credit_bytes", true);
             self.call.add_credit(tag, std::mem::take(&mut watch.consumed_bytes));
         }
         let Some(progress_target) = watch.progress_target else { return };
@@ -356,18 +357,20 @@ impl WatchStream<'_> {
                 return;
             }
         };
-        self.end(WatchResponse {
+        self.end_watch(WatchResponse {
             watch_id: id,
-            header: final_response.header.or(self.response().header),
+            header: final_response.header.or(self.empty_response().header),
             ..final_response
         })
         .await;
     }
 
     /// Ends a watch that its client has not canceled.
-    async fn end(&mut self, final_response: WatchResponse) {
+    async fn end_watch(&mut self, final_response: WatchResponse) {
         self.remove_watch(final_response.watch_id);
-        if self.call.record_limit("ended_watches_max", self.ended_watches.len() == self.call.limits().ended_watches_max)
+        if self
+            .call
+            .record_limit_if("ended_watches_max", self.ended_watches.len() == self.call.limits().ended_watches_max)
         {
             self.ended_watches.pop_first();
         }
@@ -377,12 +380,12 @@ impl WatchStream<'_> {
     }
 
     /// Reopens watches that are due, and requests the progress of the watches whose clients want notifications.
-    fn wake(&mut self) {
+    fn run_timers(&mut self) {
         let now = self.call.now();
         let due: Vec<_> = self.closed_watches.extract_if(..=(now, i64::MAX), |_| true).collect();
         due.into_iter().for_each(|(_, id)| self.open(id));
         if self.notify_at.is_some_and(|time| time <= now) {
-            let revision = self.call.with_member(|member| member.status.revision);
+            let revision = self.call.with_member_status(|member| member.status.revision);
             let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
             self.notify_at = notified.peek().is_some().then_some(now + self.call.limits().progress_interval);
             for watch in notified.filter(|watch| !watch.starts_in_future(revision)) {
@@ -397,7 +400,7 @@ impl WatchStream<'_> {
     /// Handles a progress request for the whole stream. The response has the watch id -1, and is sent when the progress
     /// of every watch is known. As in etcd, there is no response while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
-        let revision = self.call.with_member(|member| member.status.revision);
+        let revision = self.call.with_member_status(|member| member.status.revision);
         // A client may send thousands of requests at once, so a repeated request must not iterate over the watches.
         let is_repeated = self.pending_progress.is_some() && self.requested_revision == revision;
         if is_repeated || self.start_revisions.last().is_some_and(|(start, _)| *start > revision.next()) {
@@ -411,7 +414,7 @@ impl WatchStream<'_> {
 
     /// Adds a new watch to the client's pending progress request, if there is one.
     fn add_to_progress_request(&mut self, id: i64) {
-        let revision = self.call.with_member(|member| member.status.revision);
+        let revision = self.call.with_member_status(|member| member.status.revision);
         let (Some(pending_progress), Some(watch)) = (&mut self.pending_progress, self.watches.get_mut(&id)) else {
             return;
         };
@@ -443,7 +446,7 @@ impl WatchStream<'_> {
         let reached = self.watches.values().map(|watch| Revision(watch.next_revision.0 - 1)).min();
         let header = match reached {
             Some(revision) => self.call.header(revision),
-            None => self.response().header,
+            None => self.empty_response().header,
         };
         self.call.send(&WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await;
     }
@@ -496,9 +499,13 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
         let mut end = if wants_fragments { 0 } else { encoded.len() };
         while end < encoded.len() {
             if size >= call.limits().fragment_bytes {
-                call.record_limit("fragment_bytes", true);
+                call.record_limit_if("fragment_bytes", true);
                 events.extend((end > 0).then(|| encoded.split_to(end)));
-                call.send_with(&WatchResponse { fragment: true, ..base.clone() }, std::mem::take(&mut events)).await;
+                call.send_with_encoded_fields(
+                    &WatchResponse { fragment: true, ..base.clone() },
+                    std::mem::take(&mut events),
+                )
+                .await;
                 size = 0;
                 end = 0;
             }
@@ -510,23 +517,23 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
         events.push(encoded);
     }
     if !events.is_empty() {
-        call.send_with(base, events).await;
+        call.send_with_encoded_fields(base, events).await;
     }
     call.release_memory(held_bytes);
 }
 
 /// Converts the store's events in `payload` to an encoded `WatchResponse` in which only the field `events` is set.
 fn encode_events(payload: &Bytes) -> Bytes {
-    let events = List::<Event<'_>>::new(payload).items().map(|event| event_of(payload, &event)).collect();
+    let events = List::<Event<'_>>::new(payload).items().map(|event| to_etcd_event(payload, &event)).collect();
     WatchResponse { events, ..Default::default() }.encode_to_vec().into()
 }
 
 /// An event in etcd's form. A deletion has only the key and its revision.
-fn event_of(payload: &Bytes, event: &Event<'_>) -> mvccpb::Event {
+fn to_etcd_event(payload: &Bytes, event: &Event<'_>) -> mvccpb::Event {
     let r#type = if event.deleted { EventType::Delete } else { EventType::Put };
     mvccpb::Event {
         r#type: r#type as i32,
-        kv: Some(key_value(payload, event.pair)),
-        prev_kv: event.previous.map(|pair| key_value(payload, pair)),
+        kv: Some(to_key_value(payload, event.pair)),
+        prev_kv: event.previous.map(|pair| to_key_value(payload, pair)),
     }
 }

@@ -129,11 +129,11 @@ impl Sessions {
 
     /// Sends a request on `connection`, bypassing the sessions. The request is not retried.
     pub fn send(&mut self, connection: ConnectionId, request: ClientRequest) {
-        self.notify(Input::Client { connection, request });
+        self.queue_input(Input::Client { connection, request });
     }
 
     /// Passes an input to the node, after all earlier requests.
-    pub fn notify(&mut self, input: Input) {
+    pub fn queue_input(&mut self, input: Input) {
         self.outbox.inputs.push(input);
     }
 
@@ -147,7 +147,7 @@ impl Sessions {
             let extra_bytes = if bytes <= SMALL_REQUEST_BYTES { 2 * self.limits.message_bytes_max } else { 0 };
             if !self.large_bytes.has_capacity(tenant, self.limits.request_memory_max + extra_bytes) {
                 let reason = WhyNotDone::QueueFull { limit: self.large_requests.len() };
-                self.outbox.outcomes.push_back((id, Outcome::NotDone { why: reason }));
+                self.outbox.outcomes.push_back((id, Outcome::NotDone { reason }));
                 return Submission(None);
             }
             self.large_requests.insert(id, (tenant, bytes));
@@ -186,11 +186,11 @@ impl Sessions {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         let Limits { session_requests_max, sessions_max, .. } = self.limits;
         let tenant = caller.borrowed().tenant();
-        let Some(index) = self.choose(tenant, is_urgent) else {
+        let Some(index) = self.choose_session(tenant, is_urgent) else {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
             let reason = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
-            self.outbox.outcomes.push_back((id, Outcome::NotDone { why: reason }));
+            self.outbox.outcomes.push_back((id, Outcome::NotDone { reason }));
             return Submission(None);
         };
         // An ordinary request goes to session 1 by preference. Using a later session counts as reaching the limit.
@@ -213,7 +213,7 @@ impl Sessions {
 
     /// Picks the session for a request. An index past the end of the pool means a new session. Prefers low indexes, so
     /// that a light load uses few sessions.
-    fn choose(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
+    fn choose_session(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
         let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
         let has_same_tenant_and_urgency = |index: &usize| self.tenant_and_urgency[*index] == (tenant, is_urgent);
         let accepts_request = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
@@ -249,7 +249,7 @@ impl Sessions {
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
         let index =
             (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION).checked_sub(1)? as usize;
-        self.pool.get(index)?.uses(connection).then_some(index)
+        self.pool.get(index)?.uses_connection(connection).then_some(index)
     }
 
     pub fn audit(&self) -> AuditResult {
@@ -288,7 +288,7 @@ impl Sessions {
         match (self.writes.remove(&id)?.1, outcome) {
             (
                 WriteStage::Sent(write),
-                Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Alarm(_) | Rejection::Full { .. }) },
+                Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Alarm(_) | Rejection::Full { .. }) },
             ) => {
                 let stage = WriteStage::AwaitsRead(write.clone());
                 let execution_mode = ExecutionMode::Read(ReadMode::Leader);

@@ -57,7 +57,7 @@ impl Session {
         self.client.deadline()
     }
 
-    pub fn uses(&self, connection: ConnectionId) -> bool {
+    pub fn uses_connection(&self, connection: ConnectionId) -> bool {
         self.is_connected && connection == self.connection
     }
 

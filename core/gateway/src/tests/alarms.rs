@@ -14,7 +14,7 @@ use iosdb_core::message::Storage;
 use iosdb_store::{Limits, Store};
 
 /// Sends an `Alarm` request for the member with id 3. Returns the member id and the type of each alarm in the reply.
-fn call(world: &mut World, action: AlarmAction, alarm: AlarmType) -> Result<Vec<(u64, AlarmType)>, CodeAndText> {
+fn call_alarm(world: &mut World, action: AlarmAction, alarm: AlarmType) -> Result<Vec<(u64, AlarmType)>, CodeAndText> {
     let request = AlarmRequest { action: action.into(), member_id: 3, alarm: alarm.into() };
     let response: AlarmResponse = world.call("/etcdserverpb.Maintenance/Alarm", &request)?;
     Ok(response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect())
@@ -33,7 +33,7 @@ fn alarms_are_activated_listed_by_type_and_deactivated() {
         (Deactivate, Corrupt, &[]),
         (Get, AlarmType::None, &[(3, Nospace)]),
     ] {
-        assert_eq!(call(&mut world, action, alarm).unwrap(), expected, "{action:?} {alarm:?}");
+        assert_eq!(call_alarm(&mut world, action, alarm).unwrap(), expected, "{action:?} {alarm:?}");
     }
 }
 
@@ -48,7 +48,7 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
     disk_full.storage = Storage::Full;
     disk_full.stalled_requests = Some(Vec::new());
     for mut world in [above_quota, disk_full] {
-        assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));
+        assert_eq!(call_alarm(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));
         let status: StatusResponse = world.call("/etcdserverpb.Maintenance/Status", &()).unwrap();
         assert_eq!(status.errors, ["memberID:1 alarm:NOSPACE "]);
     }
@@ -58,7 +58,7 @@ fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
 fn a_lagging_member_does_not_reject_a_write_for_an_alarm_or_a_quota_that_no_longer_applies() {
     let mut with_alarm = World::new();
     let mut above_quota = World::new();
-    call(&mut with_alarm, Activate, Nospace).unwrap();
+    call_alarm(&mut with_alarm, Activate, Nospace).unwrap();
     above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
     above_quota.put("a", "v");
     for mut world in [with_alarm, above_quota] {
@@ -73,8 +73,8 @@ fn a_lagging_member_does_not_reject_a_write_for_an_alarm_or_a_quota_that_no_long
 #[test]
 fn listing_alarms_needs_a_working_disk_and_a_write() {
     let mut world = World::new();
-    assert_eq!((call(&mut world, Get, AlarmType::None), world.applied), (Ok(vec![]), 1));
+    assert_eq!((call_alarm(&mut world, Get, AlarmType::None), world.applied), (Ok(vec![]), 1));
     world.storage = Storage::ReadOnly;
     let text = format!("this member cannot write to its disk: {}", world.storage);
-    assert_eq!(call(&mut world, Get, AlarmType::None), failure(Code::Unavailable, &text));
+    assert_eq!(call_alarm(&mut world, Get, AlarmType::None), failure(Code::Unavailable, &text));
 }

@@ -15,12 +15,12 @@ fn world_with(retention: Retention) -> World {
 fn write_for(world: &mut World, seconds: u64) {
     for _ in 0..seconds {
         put(world, "k", 840);
-        world.wait(Nanos::secs(1));
+        world.advance_time(Nanos::secs(1));
     }
 }
 
-fn kept_revisions(world: &World) -> u64 {
-    world.store.revision().0 - world.store.oldest().0
+fn retained_revisions(world: &World) -> u64 {
+    world.store.revision().0 - world.store.oldest_revision().0
 }
 
 #[test]
@@ -28,9 +28,9 @@ fn old_revisions_are_compacted_unless_the_history_is_small() {
     let mut world =
         world_with(Retention { time: Nanos::secs(10), revisions: 0, small_bytes: 50_000, store_bytes: 1 << 30 });
     write_for(&mut world, 50);
-    assert_eq!(world.store.oldest().0, 0);
+    assert_eq!(world.store.oldest_revision().0, 0);
     write_for(&mut world, 2);
-    assert!((10..=12).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    assert!((10..=12).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
     assert_eq!([CompactionCause::Age, CompactionCause::Memory].map(|cause| world.gateway.compactions(cause)), [1, 0]);
 }
 
@@ -38,17 +38,17 @@ fn old_revisions_are_compacted_unless_the_history_is_small() {
 fn a_number_of_revisions_outlives_the_retention_time() {
     let mut world = world_with(Retention { time: Nanos::secs(2), revisions: 9, small_bytes: 0, store_bytes: 1 << 30 });
     write_for(&mut world, 20);
-    assert_eq!(kept_revisions(&world), 9);
+    assert_eq!(retained_revisions(&world), 9);
 }
 
 #[test]
 fn history_is_limited_to_the_memory_that_the_current_state_leaves_free() {
     let mut world = world_with(Retention { time: Nanos::ZERO, revisions: 0, small_bytes: 0, store_bytes: 100_000 });
     write_for(&mut world, 300);
-    assert!((85..=100).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    assert!((85..=100).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
     put(&mut world, "large", 60_000);
     write_for(&mut world, 1);
-    assert!((30..=40).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    assert!((30..=40).contains(&retained_revisions(&world)), "{}", retained_revisions(&world));
     assert_eq!(world.gateway.compactions(CompactionCause::Age), 0);
 }
 

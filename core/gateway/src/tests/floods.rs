@@ -1,6 +1,6 @@
 //! Tests that limit the work and the memory that an unauthenticated client can cause in `h2` and `hyper`.
 
-use super::{World, users::world};
+use super::{World, users::world_with_auth};
 use bytes::Bytes;
 use http::Response;
 use iosdb_core::ConnectionId;
@@ -44,7 +44,7 @@ fn oversized_requests(count: u32) -> Vec<u8> {
 fn send(world: &mut World, connection: ConnectionId, bytes: &[u8]) -> usize {
     let mut sent = 0;
     for chunk in bytes.chunks(4 << 10) {
-        if !world.gateway.takes_input(connection) {
+        if !world.gateway.accepts_input(connection) {
             break;
         }
         world.gateway.receive(connection, chunk);
@@ -56,7 +56,7 @@ fn send(world: &mut World, connection: ConnectionId, bytes: &[u8]) -> usize {
 
 /// A world with authentication, and the HTTP/2 connection [`FLOOD`], which has no user.
 fn world_with_connection() -> World {
-    let mut world = world();
+    let mut world = world_with_auth();
     world.gateway.connect(FLOOD);
     send(&mut world, FLOOD, PREFACE);
     world
@@ -89,7 +89,7 @@ fn memory_that_h2_keeps_counts_toward_the_limit_for_unauthenticated_connections(
         let world = &mut world_with_connection();
         assert_eq!(send(world, FLOOD, &input), input.len(), "{name}");
         world.gateway.take_output(FLOOD);
-        assert!(world.gateway.take_closed().is_empty(), "{name}");
+        assert!(world.gateway.take_closed_connections().is_empty(), "{name}");
         assert!(world.gateway.memory_of_unauthenticated(FLOOD) >= bytes_min, "{name}");
     }
 }
@@ -112,7 +112,7 @@ fn unread_responses_of_h2_count_as_memory() {
 #[test]
 fn input_that_has_piled_up_behind_blocked_requests_is_parsed_over_many_iterations() {
     const CONNECTIONS: u64 = 50;
-    let world = &mut world();
+    let world = &mut world_with_auth();
     let blocked_request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let unknown_methods = b"GET /v3/none HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(1000);
     for connection in (0..CONNECTIONS).map(|number| ConnectionId(FLOOD.0 + number)) {

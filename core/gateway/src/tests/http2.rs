@@ -23,7 +23,7 @@ struct Http2Client {
     sender: SendRequest<Bytes>,
 }
 
-fn context() -> Context<'static> {
+fn noop_context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }
 
@@ -32,7 +32,8 @@ impl Http2Client {
         let mut world = World::new();
         let pipe = Pipe::default();
         world.gateway.connect(CONNECTION);
-        let Poll::Ready(Ok((sender, connection))) = pin!(client::handshake(pipe.clone())).poll(&mut context()) else {
+        let Poll::Ready(Ok((sender, connection))) = pin!(client::handshake(pipe.clone())).poll(&mut noop_context())
+        else {
             panic!("the handshake must complete at once")
         };
         let mut client = Self { world, pipe, connection, sender };
@@ -43,7 +44,7 @@ impl Http2Client {
     /// Runs both sides until neither makes progress.
     fn run(&mut self) {
         loop {
-            assert!(Pin::new(&mut self.connection).poll(&mut context()).is_pending());
+            assert!(Pin::new(&mut self.connection).poll(&mut noop_context()).is_pending());
             let sent = self.pipe.take_output();
             self.world.gateway.receive(CONNECTION, &sent);
             self.world.run();
@@ -60,7 +61,7 @@ impl Http2Client {
         let (method, path) = line.split_once(' ').unwrap();
         let request = Request::builder().method(method).uri(format!("https://10.0.0.1:2379{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        assert!(self.sender.poll_ready(&mut context()).is_ready());
+        assert!(self.sender.poll_ready(&mut noop_context()).is_ready());
         let (response, mut stream) = self.sender.send_request(request.body(()).unwrap(), false).unwrap();
         stream.send_data(body.to_owned().into(), false).unwrap();
         (response, stream)
@@ -76,7 +77,7 @@ impl Http2Client {
     /// Returns the status and headers of a response. Its body is still to be read.
     fn head(&mut self, response: ResponseFuture) -> Response<RecvStream> {
         self.run();
-        let Poll::Ready(response) = pin!(response).poll(&mut context()) else { panic!("there is no response") };
+        let Poll::Ready(response) = pin!(response).poll(&mut noop_context()) else { panic!("there is no response") };
         response.unwrap()
     }
 
@@ -84,7 +85,7 @@ impl Http2Client {
     fn read(&mut self, body: &mut RecvStream) -> String {
         let mut text = String::new();
         self.run();
-        while let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut context()) {
+        while let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut noop_context()) {
             let _ = body.flow_control().release_capacity(data.len());
             text += str::from_utf8(&data).unwrap();
             self.run();
@@ -204,7 +205,7 @@ fn an_oversized_body_is_discarded_only_up_to_a_limit() {
     let mut client = Http2Client::new();
     let (mut response, mut stream) = client.begin("POST /v3/kv/put", &[], &" ".repeat(64 << 20));
     client.run();
-    assert!(Pin::new(&mut response).poll(&mut context()).is_pending());
+    assert!(Pin::new(&mut response).poll(&mut noop_context()).is_pending());
     stream.send_data(" ".into(), false).unwrap();
     assert_eq!(client.head(response).status(), 413);
 }

@@ -38,7 +38,7 @@ impl JsonClient {
     }
 
     /// Takes the response received so far: its status and its body.
-    fn take(&mut self) -> (u16, String) {
+    fn take_response(&mut self) -> (u16, String) {
         self.read();
         let received = std::mem::take(&mut self.received);
         let (head, body) = received.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {received:?}"));
@@ -47,7 +47,7 @@ impl JsonClient {
 
     fn post(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
         self.send(&format!("POST {path} HTTP/1.1\r\nHost: h\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()));
-        self.take()
+        self.take_response()
     }
 
     /// Calls a method, and returns the JSON response without its `header` field.
@@ -135,7 +135,7 @@ fn errors_have_the_status_of_their_code() {
         assert!(status == 400 && response.contains("\"code\":3"), "{body}: {response}");
     }
     client.send("GET /v3/kv/range HTTP/1.1\r\nHost: h\r\n\r\n");
-    assert_eq!(client.take().0, 405);
+    assert_eq!(client.take_response().0, 405);
     let (status, _) = client.post("/v3/kv/put", "Origin: http://evil.example\r\n", r#"{"key": "YQ=="}"#);
     assert_eq!(status, 403, "a cross-origin request is refused");
 }
@@ -171,7 +171,7 @@ fn watch_streams_one_line_per_response_until_disconnect() {
     client.world.gateway.end_of_input(CONNECTION);
     client.read();
     assert!(!client.world.gateway.is_busy(CONNECTION) && client.world.watches.is_empty());
-    assert_eq!(client.world.gateway.take_closed().len(), 1);
+    assert_eq!(client.world.gateway.take_closed_connections().len(), 1);
 }
 
 #[test]
@@ -192,16 +192,16 @@ fn keep_alive_streams_one_line_per_lease() {
 fn requests_have_limits_in_size_and_time() {
     let mut client = JsonClient::new();
     client.send("POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: 99999999\r\n\r\n");
-    assert_eq!(client.take().0, 413);
+    assert_eq!(client.take_response().0, 413);
     let mut client = JsonClient::new();
     client.send(&format!("GET /{}", "a".repeat(1 << 20)));
-    assert_eq!(client.take().0, 431);
+    assert_eq!(client.take_response().0, 431);
 
     let mut client = JsonClient::new();
     let deadline =
         |client: &JsonClient| client.world.gateway.deadline_of(CONNECTION).map(|at| at.since(client.world.now));
     assert_eq!(deadline(&client), Some(Nanos::secs(10)));
-    client.world.wait(Nanos::secs(1));
+    client.world.advance_time(Nanos::secs(1));
     client.send("POST /v3/watch HTTP/1.1\r\n");
     assert_eq!(deadline(&client), Some(Nanos::secs(9)), "the first timeout starts when the client connects");
     client.send("Host: h\r\nContent-Length: 2\r\n\r\n{}");
@@ -209,7 +209,7 @@ fn requests_have_limits_in_size_and_time() {
     let mut client = JsonClient::new();
     client.call("/v3/kv/put", &json!({"key": "YQ=="}));
     assert_eq!(deadline(&client), None);
-    client.world.wait(Nanos::secs(1));
+    client.world.advance_time(Nanos::secs(1));
     client.send("P");
     assert_eq!(deadline(&client), Some(Nanos::secs(10)));
 }
@@ -248,7 +248,7 @@ fn a_long_reply_is_rendered_over_many_iterations() {
         world.serve_requests();
         assert!(world.gateway.is_active() && world.gateway.take_output(CONNECTION).is_empty());
     }
-    let found: Value = serde_json::from_str(&client.take().1).unwrap();
+    let found: Value = serde_json::from_str(&client.take_response().1).unwrap();
     assert_eq!(found["kvs"][99]["value"], "dnZ2".repeat(330));
 }
 

@@ -17,7 +17,7 @@ use iosdb_core::{
 };
 use iosdb_store::{List, Operation};
 
-fn all() -> RangeRequest {
+fn all_keys() -> RangeRequest {
     RangeRequest { key: bytes("\0"), range_end: bytes("\0"), ..Default::default() }
 }
 
@@ -28,11 +28,11 @@ pub(super) fn keys(response: &RangeResponse) -> Vec<&str> {
 #[test]
 fn every_reply_has_the_current_revision_and_a_term() {
     let mut world = World::new();
-    let header = world.range(&all()).unwrap().header.unwrap();
+    let header = world.range(&all_keys()).unwrap().header.unwrap();
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (5, 1, 1, 2 * 64 + 1));
     assert_eq!((world.put("a", "1"), world.put("b", "1"), world.put("a", "2")), (2, 3, 4));
     // A read at an old revision still reports the current revision in its header.
-    let old = world.range(&RangeRequest { revision: 2, ..all() }).unwrap();
+    let old = world.range(&RangeRequest { revision: 2, ..all_keys() }).unwrap();
     assert_eq!((old.header.unwrap().revision, keys(&old), old.count), (4, vec!["a"], 1));
 }
 
@@ -58,12 +58,12 @@ fn count_ignores_limit_and_filters() {
         let response = world.range(&request).unwrap();
         (keys(&response).concat(), response.count, response.more)
     };
-    assert_eq!(read(RangeRequest { limit: 3, ..all() }), ("abc".to_owned(), 4, true));
-    assert_eq!(read(RangeRequest { limit: 4, ..all() }), ("abcd".to_owned(), 4, false));
-    assert_eq!(read(RangeRequest { min_mod_revision: 4, ..all() }), ("cd".to_owned(), 4, false));
-    let filtered = RangeRequest { max_mod_revision: 3, limit: 1, ..all() };
+    assert_eq!(read(RangeRequest { limit: 3, ..all_keys() }), ("abc".to_owned(), 4, true));
+    assert_eq!(read(RangeRequest { limit: 4, ..all_keys() }), ("abcd".to_owned(), 4, false));
+    assert_eq!(read(RangeRequest { min_mod_revision: 4, ..all_keys() }), ("cd".to_owned(), 4, false));
+    let filtered = RangeRequest { max_mod_revision: 3, limit: 1, ..all_keys() };
     assert_eq!(read(filtered), ("a".to_owned(), 4, true));
-    let count_only = RangeRequest { count_only: true, limit: 1, min_mod_revision: 4, ..all() };
+    let count_only = RangeRequest { count_only: true, limit: 1, min_mod_revision: 4, ..all_keys() };
     assert_eq!(read(count_only), (String::new(), 4, false));
     let single_key = RangeRequest { key: bytes("b"), limit: 1, ..Default::default() };
     assert_eq!(read(single_key), ("b".to_owned(), 1, false));
@@ -73,11 +73,11 @@ fn count_ignores_limit_and_filters() {
 fn keys_are_counted_separately_only_if_a_limit_or_filter_may_hide_some() {
     let mut world = World::new();
     for (request, operation_count) in [
-        (all(), 1),
-        (RangeRequest { limit: 1, ..all() }, 2),
-        (RangeRequest { limit: 1, range_end: bytes(""), ..all() }, 1),
-        (RangeRequest { limit: 1, count_only: true, ..all() }, 1),
-        (RangeRequest { max_create_revision: 1, ..all() }, 2),
+        (all_keys(), 1),
+        (RangeRequest { limit: 1, ..all_keys() }, 2),
+        (RangeRequest { limit: 1, range_end: bytes(""), ..all_keys() }, 1),
+        (RangeRequest { limit: 1, count_only: true, ..all_keys() }, 1),
+        (RangeRequest { max_create_revision: 1, ..all_keys() }, 2),
     ] {
         world.range(&request).unwrap();
         let operations = List::<Operation<'_>>::new(world.last_store_request().1);
@@ -101,13 +101,13 @@ fn sort_applies_before_limit() {
         for (limit, length) in [(0, 3), (2, 2)] {
             let sort_target = target as i32;
             let sort_order = order as i32;
-            let response = world.range(&RangeRequest { sort_target, sort_order, limit, keys_only: true, ..all() });
+            let response = world.range(&RangeRequest { sort_target, sort_order, limit, keys_only: true, ..all_keys() });
             let response = response.unwrap();
             assert_eq!(keys(&response).concat(), expected[..length], "{target:?} {order:?}");
             assert!(response.kvs.iter().all(|pair| pair.value.is_empty()));
         }
     }
-    let invalid = world.range(&RangeRequest { sort_target: 9, ..all() });
+    let invalid = world.range(&RangeRequest { sort_target: 9, ..all_keys() });
     assert_eq!(invalid, failure(Code::InvalidArgument, "etcdserver: invalid sort option"));
 }
 
@@ -117,12 +117,12 @@ fn large_range_is_read_in_pages() {
     // The range first gets more bytes than fit into one reply of the store, and later more keys than the store visits
     // in one read.
     (0..5).for_each(|number| _ = world.put(&format!("long{number}"), &"v".repeat(1 << 19)));
-    let response = world.range(&all()).unwrap();
+    let response = world.range(&all_keys()).unwrap();
     assert_eq!((response.kvs.len(), response.count, response.more), (5, 5, false));
-    let response = world.range(&RangeRequest { limit: 4, ..all() }).unwrap();
+    let response = world.range(&RangeRequest { limit: 4, ..all_keys() }).unwrap();
     assert_eq!((response.kvs.len(), response.count, response.more), (4, 5, true));
     (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
-    let descending = RangeRequest { sort_order: SortOrder::Descend as i32, keys_only: true, ..all() };
+    let descending = RangeRequest { sort_order: SortOrder::Descend as i32, keys_only: true, ..all_keys() };
     let response = world.range(&descending).unwrap();
     assert_eq!((response.kvs.len(), response.count), (10_105, 10_105));
     assert_eq!((&response.kvs[0].key[..], &response.kvs[10_104].key[..]), (&b"n10099"[..], &b"long0"[..]));
@@ -135,7 +135,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
     let sorted = |limit| {
         let sort_target = SortTarget::Value as i32;
         let sort_order = SortOrder::Descend as i32;
-        RangeRequest { sort_target, sort_order, limit, ..all() }
+        RangeRequest { sort_target, sort_order, limit, ..all_keys() }
     };
     let response = world.range(&sorted(3)).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["a", "c", "b"], 3, false));
@@ -156,7 +156,7 @@ fn more_is_true_only_if_a_key_follows_at_that_revision() {
     // The keys written next do not exist at revision 4. They are so many that the store stops its scan early.
     (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
     let mut read = |limit| {
-        let response = world.range(&RangeRequest { limit, revision: 4, ..all() }).unwrap();
+        let response = world.range(&RangeRequest { limit, revision: 4, ..all_keys() }).unwrap();
         (response.kvs.len(), response.count, response.more)
     };
     assert_eq!((read(3), read(2)), ((3, 3, false), (2, 3, true)));
@@ -174,7 +174,7 @@ fn writes_honour_prev_kv_ignore_value_and_ignore_lease() {
     let response = put(&mut world, PutRequest { ignore_value: true, prev_kv: true, ..Default::default() }).unwrap();
     let previous = response.prev_kv.unwrap();
     assert_eq!((&previous.value[..], previous.version, response.header.unwrap().revision), (&b"1"[..], 1, 3));
-    let pair = world.range(&all()).unwrap().kvs.remove(0);
+    let pair = world.range(&all_keys()).unwrap().kvs.remove(0);
     assert_eq!((&pair.value[..], pair.version, pair.create_revision, pair.mod_revision), (&b"1"[..], 2, 2, 3));
     let conflicting = put(&mut world, PutRequest { ignore_value: true, value: bytes("2"), ..Default::default() });
     assert_eq!(conflicting, failure(Code::InvalidArgument, "etcdserver: value is provided"));
@@ -211,9 +211,9 @@ fn reads_below_the_compacted_revision_fail() {
     assert_eq!(compact(&mut world, 4), Ok(true));
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!(compact(&mut world, 4), failure(Code::OutOfRange, compacted));
-    assert_eq!(world.range(&RangeRequest { revision: 4, ..all() }).unwrap().kvs.len(), 1);
-    assert_eq!(world.range(&RangeRequest { revision: 3, ..all() }), failure(Code::OutOfRange, compacted));
-    assert!(world.range(&RangeRequest { revision: 6, ..all() }).is_err());
+    assert_eq!(world.range(&RangeRequest { revision: 4, ..all_keys() }).unwrap().kvs.len(), 1);
+    assert_eq!(world.range(&RangeRequest { revision: 3, ..all_keys() }), failure(Code::OutOfRange, compacted));
+    assert!(world.range(&RangeRequest { revision: 6, ..all_keys() }).is_err());
 }
 
 #[test]
@@ -251,8 +251,8 @@ fn write_is_retried_only_while_its_caller_waits() {
         let (connection, lost_request) = world.stalled_requests.take().unwrap().remove(0);
         let rejection =
             ClientResponse::Rejected { request: lost_request.key(), rejection: Rejection::Deposed { leader: None } };
-        world.gateway.node_responded(world.now, connection, rejection);
-        world.wait(Nanos::secs(1));
+        world.gateway.on_node_response(world.now, connection, rejection);
+        world.advance_time(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }
 }

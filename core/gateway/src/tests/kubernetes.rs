@@ -135,7 +135,7 @@ fn event_objects_expire_with_their_lease() {
     let grant = LeaseGrantRequest { ttl: 3600, id: 0 };
     let lease: LeaseGrantResponse = world.call("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
     write(&mut world, "/registry/events/e", "1", 0, lease.id).unwrap();
-    world.wait(Nanos::secs(3601));
+    world.advance_time(Nanos::secs(3601));
     write(&mut world, "/registry/events/f", "1", 0, 0).unwrap();
     let events =
         RangeRequest { key: bytes("/registry/events/"), range_end: bytes("/registry/events0"), ..Default::default() };

@@ -44,7 +44,7 @@ fn long_range_respects_backpressure_and_survives_a_compaction() {
     write(Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false });
     write(Operation::put(b"k18", b"new"));
     write(Operation::Compact { revision: iosdb_core::Revision(23) });
-    assert_eq!(world.store.oldest().0, 23);
+    assert_eq!(world.store.oldest_revision().0, 23);
     let response: RangeResponse = call.next(&mut world).unwrap();
     assert_eq!((response.header.unwrap().revision, response.count, response.more), (21, 20, true));
     assert!(response.kvs.len() == 19 && response.kvs.iter().all(|pair| pair.value.len() == MIB));
@@ -285,7 +285,7 @@ fn sorted_ranges_wait_for_memory_for_their_keys() {
     assert!(world.gateway.memory() < 14 * MIB, "{}", world.gateway.memory());
     for call in &mut calls {
         assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), 100_000);
-        world.wait(Nanos::millis(100));
+        world.advance_time(Nanos::millis(100));
     }
 }
 
@@ -365,7 +365,7 @@ fn a_slow_undo_returns_a_cursor() {
         let mut call = world.open("/iospb.Undo/Undo", &[]);
         call.send(&UndoRequest { revision: 2, ..Default::default() });
         world.run();
-        world.wait(Nanos::millis(millis));
+        world.advance_time(Nanos::millis(millis));
         world.resume_requests();
         assert_eq!(call.next::<UndoResponse>(&mut world).unwrap().more, more);
     }

@@ -20,7 +20,7 @@ fn time_to_live(world: &mut World, id: i64) -> LeaseTimeToLiveResponse {
     world.call("/etcdserverpb.Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: true }).unwrap()
 }
 
-fn attach(world: &mut World, key: &str, lease: i64) -> Result<PutResponse, super::CodeAndText> {
+fn put_with_lease(world: &mut World, key: &str, lease: i64) -> Result<PutResponse, super::CodeAndText> {
     world.call("/etcdserverpb.KV/Put", &PutRequest { key: bytes(key), lease, ..Default::default() })
 }
 
@@ -41,14 +41,14 @@ fn grant_chooses_an_id_and_raises_a_short_ttl() {
 fn keys_of_a_lease_are_deleted_at_one_revision() {
     let mut world = World::new();
     grant(&mut world, 10, 7).unwrap();
-    ["a", "b", "c"].iter().for_each(|key| _ = attach(&mut world, key, 7).unwrap());
+    ["a", "b", "c"].iter().for_each(|key| _ = put_with_lease(&mut world, key, 7).unwrap());
     // A write without a lease detaches the key.
     world.put("c", "v");
     let lease = time_to_live(&mut world, 7);
     assert_eq!((lease.ttl, lease.granted_ttl, lease.keys), (10, 10, vec![bytes("a"), bytes("b")]));
-    world.wait(Nanos::secs(4));
+    world.advance_time(Nanos::secs(4));
     assert_eq!(time_to_live(&mut world, 7).ttl, 6);
-    world.wait(Nanos::secs(6));
+    world.advance_time(Nanos::secs(6));
     // This write advances log time, as a tick would in a real cluster.
     world.execute(iosdb_core::service::Access::Write, &crate::sessions::empty_request()).unwrap();
     let expired = time_to_live(&mut world, 7);
@@ -57,7 +57,7 @@ fn keys_of_a_lease_are_deleted_at_one_revision() {
     let rest = world.range(&all).unwrap();
     assert_eq!((rest.count, rest.header.unwrap().revision), (1, 6));
     let not_found = "etcdserver: requested lease not found";
-    assert_eq!(attach(&mut world, "a", 7), failure(Code::NotFound, not_found));
+    assert_eq!(put_with_lease(&mut world, "a", 7), failure(Code::NotFound, not_found));
     let revoked = world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 7 });
     assert_eq!(revoked, failure(Code::NotFound, not_found));
 }
@@ -67,7 +67,7 @@ fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
     let mut world = World::new();
     grant(&mut world, 10, 7).unwrap();
     let mut stream = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
-    world.wait(Nanos::secs(9));
+    world.advance_time(Nanos::secs(9));
     [7, 8, 7].iter().for_each(|id| stream.send(&LeaseKeepAliveRequest { id: *id }));
     let responses: Vec<(i64, i64)> = std::iter::from_fn(|| stream.next::<LeaseKeepAliveResponse>(&mut world))
         .map(|response| (response.id, response.ttl))
@@ -93,7 +93,7 @@ fn keep_alive_does_not_wait_for_the_slow_refresh_of_another_lease() {
     for id in &ids {
         stream.send(&LeaseKeepAliveRequest { id: *id });
         assert_eq!(stream.next::<LeaseKeepAliveResponse>(&mut world), None);
-        world.wait(Nanos::millis(300));
+        world.advance_time(Nanos::millis(300));
         in_flight.push(world.stalled_requests.as_ref().unwrap().len());
     }
     assert_eq!(in_flight[..4], [1, 1, 2, 3], "only a repeated keep-alive waits");

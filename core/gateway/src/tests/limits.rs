@@ -93,7 +93,7 @@ fn ping_flood_meets_backpressure() {
     world.gateway.connect(ConnectionId(9));
     world.gateway.receive(ConnectionId(9), &[PREFACE, SETTINGS].concat());
     let mut sent = 0;
-    while world.gateway.takes_input(ConnectionId(9)) {
+    while world.gateway.accepts_input(ConnectionId(9)) {
         world.gateway.receive(ConnectionId(9), &PING.repeat(1000));
         world.gateway.run_iteration(world.now, world.member());
         sent += 17_000;
@@ -101,7 +101,7 @@ fn ping_flood_meets_backpressure() {
     }
     assert!(!world.gateway.take_output(ConnectionId(9)).is_empty());
     world.gateway.run_iteration(world.now, world.member());
-    assert!(world.gateway.takes_input(ConnectionId(9)), "input resumes once the client has read");
+    assert!(world.gateway.accepts_input(ConnectionId(9)), "input resumes once the client has read");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn oversized_reply_fails_only_its_call() {
     let response = world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &transaction);
     assert_eq!(response, failure(Code::ResourceExhausted, too_long), "all ranges are part of one reply");
     assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
-    assert_eq!(world.gateway.take_closed(), []);
+    assert_eq!(world.gateway.take_closed_connections(), []);
 }
 
 #[test]
@@ -183,8 +183,8 @@ fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
     let mut small_call = world.open("/etcdserverpb.KV/Put", &[]);
     large_call.send(&RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() });
     world.run();
-    assert_eq!(world.gateway.shed(CONNECTION, 1, 9 * MIB), None);
-    assert!(world.gateway.shed(CONNECTION, 1, 1) > Some(MIB / 2) && memory(&world) < MIB / 8);
+    assert_eq!(world.gateway.shed_memory(CONNECTION, 1, 9 * MIB), None);
+    assert!(world.gateway.shed_memory(CONNECTION, 1, 1) > Some(MIB / 2) && memory(&world) < MIB / 8);
     assert_eq!(large_call.next::<PutResponse>(&mut world), None);
     let (code, text) = large_call.failure().unwrap();
     assert!(code == Code::Unavailable && text.starts_with("limit `clients_memory`"), "{text}");

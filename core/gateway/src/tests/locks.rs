@@ -15,7 +15,7 @@ use crate::{
 use iosdb_core::{Nanos, message::Rejection, service::Access};
 use iosdb_store::{Operation, encode_list};
 
-fn world() -> World {
+fn world_with_leases() -> World {
     let mut world = World::new();
     for id in [0xa, 0xb, 0xc] {
         let granted = world.call("/etcdserverpb.Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100, id });
@@ -24,18 +24,18 @@ fn world() -> World {
     world
 }
 
-fn lock(lease: i64) -> LockRequest {
+fn lock_request(lease: i64) -> LockRequest {
     LockRequest { name: bytes("m"), lease }
 }
 
 #[test]
 fn lock_is_granted_in_queue_order() {
-    let mut world = world();
-    let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    let mut world = world_with_leases();
+    let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
     assert_eq!(held.key, "m/a");
     let mut waiting = [0xb, 0xc].map(|lease| {
         let mut call = world.open("/v3lockpb.Lock/Lock", &[]);
-        call.send(&lock(lease));
+        call.send(&lock_request(lease));
         call.close();
         assert_eq!(call.next::<LockResponse>(&mut world), None);
         call
@@ -53,35 +53,35 @@ fn lock_is_granted_in_queue_order() {
 #[test]
 fn cancelled_lock_call_does_not_delete_the_key_of_its_retry() {
     for times_out in [false, true] {
-        let mut world = world();
+        let mut world = world_with_leases();
         world.stalled_requests = Some(Vec::new());
-        let mut cancelled = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut cancelled = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xa));
         if times_out {
-            world.wait(Nanos::secs(7));
+            world.advance_time(Nanos::secs(7));
         }
         cancelled.sender.send_reset(h2::Reason::CANCEL);
         world.run();
-        let mut retry = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut retry = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xa));
         world.resume_requests();
         assert_eq!(retry.next::<LockResponse>(&mut world).unwrap().key, "m/a");
         assert_eq!(world.store.get(b"m/a").unwrap().1.created.0, 2, "the key was created once, and not deleted");
-        start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+        start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xb));
     }
 }
 
 #[test]
 fn lock_without_a_lease_gets_an_expiring_lease() {
     let mut world = World::new();
-    let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock(0)).unwrap();
+    let held: LockResponse = world.call("/v3lockpb.Lock/Lock", &lock_request(0)).unwrap();
     assert!(held.key.starts_with(b"m/"));
-    world.wait(Nanos::secs(61));
+    world.advance_time(Nanos::secs(61));
     world.put("other", "v");
     assert_eq!(world.range(&RangeRequest { key: held.key, ..Default::default() }).unwrap().count, 0);
 }
 
 #[test]
 fn leader_is_observed_until_it_resigns() {
-    let mut world = world();
+    let mut world = world_with_leases();
     let name = || bytes("e");
     let leader = |world: &mut World| {
         let leader = world.call::<LeaderResponse>("/v3electionpb.Election/Leader", &LeaderRequest { name: name() });
@@ -128,11 +128,11 @@ fn unlock(world: &mut World, key: &str) {
 
 #[test]
 fn lock_fails_without_its_lease_or_key() {
-    let mut world = world();
-    let result = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
+    let mut world = world_with_leases();
+    let result = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xd));
     assert_eq!(result, failure(Code::NotFound, "etcdserver: requested lease not found"));
-    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let waiting = [0xb, 0xc].map(|lease| start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
+    let waiting = [0xb, 0xc].map(|lease| start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(lease)));
     world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();
     unlock(&mut world, "m/c");
     unlock(&mut world, "m/a");
@@ -145,12 +145,12 @@ fn lock_fails_without_its_lease_or_key() {
 #[test]
 fn any_older_key_is_ahead_in_the_queue() {
     for key in ["m/without-lease", "m/f-of-3"] {
-        let mut world = world();
+        let mut world = world_with_leases();
         world.put(key, "v");
         let leader: LeaderResponse =
             world.call("/v3electionpb.Election/Leader", &LeaderRequest { name: bytes("m") }).unwrap();
         assert_eq!(leader.kv.unwrap().key, key);
-        let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xa));
         unlock(&mut world, key);
         assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/a");
     }
@@ -159,7 +159,7 @@ fn any_older_key_is_ahead_in_the_queue() {
 #[test]
 fn second_campaign_keeps_its_position_and_replaces_the_value() {
     const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
-    let mut world = world();
+    let mut world = world_with_leases();
     let campaign = |lease, value| CampaignRequest { name: bytes("e"), lease, value: bytes(value) };
     let value = |world: &mut World, key| {
         world.range(&RangeRequest { key: bytes(key), ..Default::default() }).unwrap().kvs[0].value.clone()
@@ -174,12 +174,12 @@ fn second_campaign_keeps_its_position_and_replaces_the_value() {
 
 #[test]
 fn waiter_keeps_its_position_through_an_outage() {
-    let mut world = world();
-    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    let mut world = world_with_leases();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xb));
     world.stalled_requests = Some(Vec::new());
     world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
-    world.wait(Nanos::secs(10));
+    world.advance_time(Nanos::secs(10));
     assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));
     world.resume_requests();
     assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/b");
@@ -187,13 +187,13 @@ fn waiter_keeps_its_position_through_an_outage() {
 
 #[test]
 fn waiter_reopens_a_rejected_watch_unless_the_member_is_overloaded() {
-    let mut world = world();
-    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    let mut world = world_with_leases();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xb));
     for (rejection, code) in [(Rejection::NotReady, None), (Rejection::OVERLOADED, Some(Code::ResourceExhausted))] {
         assert_eq!(world.reject_watches(&rejection), 1);
         world.run();
-        world.wait(Nanos::secs(1));
+        world.advance_time(Nanos::secs(1));
         assert_eq!(waiting.next::<LockResponse>(&mut world), None);
         assert_eq!(waiting.failure().map(|(code, _)| code), code);
     }
@@ -203,17 +203,17 @@ fn waiter_reopens_a_rejected_watch_unless_the_member_is_overloaded() {
 /// The gateway's urgent session is reserved for lease keep-alives, so a lock request must use an ordinary session.
 #[test]
 fn lock_requests_leave_the_urgent_session_to_keep_alives() {
-    let mut world = world();
+    let mut world = world_with_leases();
     world.put("a", "v");
     let (ordinary_connection, _) = world.last_store_request();
-    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
     assert_eq!(world.last_store_request().0, ordinary_connection);
 }
 
 #[test]
 fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
     for [resigns, is_cancelled, is_late] in (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0)) {
-        let mut world = world();
+        let mut world = world_with_leases();
         let campaign = CampaignRequest { name: bytes("m"), lease: 0xa, value: bytes("") };
         let CampaignResponse { leader, .. } = world.call("/v3electionpb.Election/Campaign", &campaign).unwrap();
         world.stalled_requests = Some(Vec::new());
@@ -224,9 +224,9 @@ fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
         if is_cancelled && !is_late {
             release.sender.send_reset(h2::Reason::CANCEL);
         }
-        world.wait(Nanos::secs(is_late.into()));
+        world.advance_time(Nanos::secs(is_late.into()));
         let delayed = world.stalled_requests.take();
-        world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+        world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
         world.stalled_requests = delayed;
         world.resume_requests();
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled || is_late);
@@ -234,23 +234,23 @@ fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
             release.sender.send_reset(h2::Reason::CANCEL);
             world.run();
         }
-        world.wait(Nanos::secs(1));
+        world.advance_time(Nanos::secs(1));
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }
 }
 
 #[test]
 fn a_cancelled_lock_call_tries_to_delete_its_key_for_ten_minutes() {
-    let mut world = world();
-    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    let mut world = world_with_leases();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock_request(0xa)).unwrap();
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock_request(0xb));
     world.stalled_requests = Some(Vec::new());
     waiting.sender.send_reset(h2::Reason::CANCEL);
     world.run();
     let sends_requests = [570, 10].map(|seconds| {
-        world.wait(Nanos::secs(seconds));
+        world.advance_time(Nanos::secs(seconds));
         world.requests.clear();
-        world.wait(Nanos::secs(25));
+        world.advance_time(Nanos::secs(25));
         !world.requests.is_empty()
     });
     assert_eq!(sends_requests, [true, false]);

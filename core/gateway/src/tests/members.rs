@@ -176,7 +176,7 @@ fn a_change_that_is_lost_in_a_failover_is_repeated() {
     let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
     call.send(&MemberRemoveRequest { id: 2 });
     assert_eq!(call.next::<MemberRemoveResponse>(&mut world), None);
-    world.wait(Nanos::millis(300));
+    world.advance_time(Nanos::millis(300));
     assert_eq!(ids(&call.next::<MemberRemoveResponse>(&mut world).unwrap().members), "134?");
 }
 
@@ -187,9 +187,9 @@ fn a_rejected_change_is_retried_for_three_seconds() {
         let mut call = world.open("/etcdserverpb.Cluster/MemberRemove", &[]);
         call.send(&MemberRemoveRequest { id: 2 });
         world.run();
-        world.wait(Nanos::millis(millis));
+        world.advance_time(Nanos::millis(millis));
         world.rejects_changes = false;
-        world.wait(Nanos::millis(100));
+        world.advance_time(Nanos::millis(100));
         assert_eq!(call.next::<MemberRemoveResponse>(&mut world).is_some(), failure.is_none());
         assert_eq!(call.failure().map(|(code, _)| code), failure);
     }

@@ -76,7 +76,7 @@ struct World {
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
     /// The connections whose watches the gateway has paused.
-    paused: Vec<ConnectionId>,
+    paused_connections: Vec<ConnectionId>,
     /// The progress of the snapshot that the node is writing. `None` once the snapshot is durable.
     snapshot_written: Option<u64>,
     snapshot_bytes: u64,
@@ -111,7 +111,7 @@ impl World {
             rejects_changes: false,
             stalled_requests: None,
             watches: BTreeMap::new(),
-            paused: Vec::new(),
+            paused_connections: Vec::new(),
             snapshot_written: None,
             snapshot_bytes: 2500,
             applied: 0,
@@ -134,20 +134,20 @@ impl World {
             reachable: Vec::new(),
             commit_index: Index(self.applied),
             applied: Index(self.applied),
-            last: Index(self.applied),
+            last_index: Index(self.applied),
             revision: self.store.revision(),
             state_hash: 0,
             sessions: 0,
             log_time: self.now,
-            time_of_day: Default::default(),
-            unknown: 0,
+            wall_clock_time: Default::default(),
+            unreadable_entries: 0,
             log_incomplete: false,
             timeout: Nanos::millis(500),
         };
         MemberStatus {
             status,
             unavailability: self.unavailability,
-            oldest_revision: self.store.oldest(),
+            oldest_revision: self.store.oldest_revision(),
             usage: self.store.usage(),
             auth: self.store.auth_status(),
             storage: self.storage.clone(),
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    fn wait(&mut self, duration: Nanos) {
+    fn advance_time(&mut self, duration: Nanos) {
         // While requests are stalled, time advances in small steps, so that the node responds in time when a session
         // inquires whether its requests are still pending. Otherwise the session would reconnect.
         let end = self.now + duration;
@@ -200,8 +200,10 @@ impl World {
                     self.handle(connection, request);
                 }
                 Input::ClientClosed { connection } => self.watches.retain(|_, watch| watch.connection != connection),
-                Input::FlowControl { connection, open: false } => self.paused.push(connection),
-                Input::FlowControl { connection, open: true } => self.paused.retain(|paused| *paused != connection),
+                Input::FlowControl { connection, open: false } => self.paused_connections.push(connection),
+                Input::FlowControl { connection, open: true } => {
+                    self.paused_connections.retain(|paused| *paused != connection)
+                }
                 _ => {}
             }
         }
@@ -245,10 +247,10 @@ impl World {
                     Err(rejection) => ClientResponse::Rejected { request: key, rejection },
                 }
             }
-            ClientRequest { body: Body::Watch { from, .. }, .. } if from < self.store.oldest() => {
+            ClientRequest { body: Body::Watch { from, .. }, .. } if from < self.store.oldest_revision() => {
                 ClientResponse::Rejected {
                     request: key,
-                    rejection: Rejection::Compacted { oldest: self.store.oldest() },
+                    rejection: Rejection::Compacted { oldest: self.store.oldest_revision() },
                 }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
@@ -263,9 +265,9 @@ impl World {
                 self.watches.remove(&tag).expect("the watch is open");
                 ClientResponse::Done { tag }
             }
-            other => self.administer(other),
+            other => self.handle_admin_request(other),
         };
-        self.gateway.node_responded(self.now, connection, response);
+        self.gateway.on_node_response(self.now, connection, response);
     }
 
     fn is_rejected_as_unavailable(&self, request: &Body) -> bool {
@@ -277,7 +279,7 @@ impl World {
         }
     }
 
-    fn administer(&mut self, request: ClientRequest) -> ClientResponse {
+    fn handle_admin_request(&mut self, request: ClientRequest) -> ClientResponse {
         match request {
             ClientRequest { tag, body: Body::Admin(Admin::Transfer { to }), .. } => {
                 self.leader = to;
@@ -353,7 +355,9 @@ impl World {
 
     fn serve_watches(&mut self) -> bool {
         let mut has_sent_events = false;
-        for (tag, watch) in self.watches.iter_mut().filter(|(_, watch)| !self.paused.contains(&watch.connection)) {
+        for (tag, watch) in
+            self.watches.iter_mut().filter(|(_, watch)| !self.paused_connections.contains(&watch.connection))
+        {
             let from = watch.next;
             let mut events = Vec::new();
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
@@ -361,7 +365,7 @@ impl World {
                 let from = from.revision;
                 let next = watch.next.revision;
                 let payload = events.into();
-                self.gateway.node_responded(
+                self.gateway.on_node_response(
                     self.now,
                     watch.connection,
                     ClientResponse::Events { tag: *tag, from, next, payload },
@@ -406,7 +410,7 @@ impl World {
         let watches = std::mem::take(&mut self.watches);
         for tag in watches.keys() {
             let response = ClientResponse::Rejected { request: RequestKey::Tag(*tag), rejection: rejection.clone() };
-            self.gateway.node_responded(self.now, DIRECT_CONNECTION, response);
+            self.gateway.on_node_response(self.now, DIRECT_CONNECTION, response);
         }
         watches.len()
     }

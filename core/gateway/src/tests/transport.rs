@@ -53,7 +53,7 @@ fn cancelling_calls_before_the_gateway_sees_them_keeps_the_connection() {
     world.client.advance().unwrap();
     calls.iter_mut().for_each(|call| call.sender.send_reset(h2::Reason::CANCEL));
     world.run();
-    assert_eq!((world.put("a", "1"), world.gateway.take_closed()), (2, vec![]));
+    assert_eq!((world.put("a", "1"), world.gateway.take_closed_connections()), (2, vec![]));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn garbage_closes_the_connection() {
     world.gateway.connect(ConnectionId(8));
     world.gateway.receive(ConnectionId(8), b"PRI * HTTP/2.0\r\n\r\nGarbage\r\n\r\n");
     world.gateway.run_iteration(world.now, world.member());
-    assert_eq!(world.gateway.take_closed().len(), 1);
+    assert_eq!(world.gateway.take_closed_connections().len(), 1);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn an_unknown_outcome_is_reported_as_a_timeout() {
     let mut call = world.open("/etcdserverpb.KV/Put", &[]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     assert_eq!(call.next::<PutResponse>(&mut world), None);
-    world.wait(Nanos::secs(7));
+    world.advance_time(Nanos::secs(7));
     assert_eq!(call.next::<PutResponse>(&mut world), None);
     assert_eq!(call.failure(), Some((Code::Unavailable, "etcdserver: request timed out".to_owned())));
 }
@@ -90,9 +90,9 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
     assert_eq!(rejected.next::<StatusResponse>(&mut world), None);
     let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
     assert_eq!(rejected.failure(), no_leader);
-    world.wait(Nanos::secs(2));
+    world.advance_time(Nanos::secs(2));
     assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, None));
-    world.wait(Nanos::secs(2));
+    world.advance_time(Nanos::secs(2));
     assert_eq!((requires_leader.next::<StatusResponse>(&mut world), requires_leader.failure()), (None, no_leader));
     assert_eq!((tolerant.next::<StatusResponse>(&mut world), tolerant.failure()), (None, None));
 }
@@ -106,7 +106,7 @@ fn write_that_was_sent_never_gets_the_no_leader_error() {
     world.run();
     world.leader = None;
     world.run();
-    world.wait(Nanos::secs(4));
+    world.advance_time(Nanos::secs(4));
     assert_eq!((call.next::<PutResponse>(&mut world), call.failure()), (None, None));
     world.resume_requests();
     assert_eq!(call.next::<PutResponse>(&mut world).unwrap().header.unwrap().revision, 2);
@@ -121,7 +121,7 @@ fn request_waits_as_long_as_its_caller_up_to_a_minute() {
         call.send(&PutRequest { key: bytes("a"), ..Default::default() });
         world.run();
         for (wait, has_failed) in [(seconds - 1, false), (2, true)] {
-            world.wait(Nanos::secs(wait));
+            world.advance_time(Nanos::secs(wait));
             assert_eq!(
                 (call.next::<PutResponse>(&mut world), call.failure().is_some()),
                 (None, has_failed),
@@ -210,7 +210,7 @@ fn a_snapshot_call_times_out_only_if_the_member_makes_no_progress() {
     call.send(&SnapshotRequest {});
     let failures = [1, 2, 3, 3, 3].map(|written| {
         world.snapshot_written = Some(written);
-        world.wait(Nanos::secs(20));
+        world.advance_time(Nanos::secs(20));
         assert_eq!(call.next::<SnapshotResponse>(&mut world), None);
         call.failure().map(|(code, _)| code)
     });
@@ -227,12 +227,12 @@ fn only_a_stalled_stream_times_out() {
     let mut refreshes = world.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]);
     world.run();
     assert_eq!(deadline(&world), None, "a stream may be silent");
-    world.wait(Nanos::secs(600));
+    world.advance_time(Nanos::secs(600));
     let stall = |world: &mut World| {
         world.run();
         assert_eq!(deadline(world), Some(world.now + Nanos::secs(300)));
         assert!(!world.gateway.abort_stalled(world.now, CONNECTION));
-        world.wait(Nanos::secs(300));
+        world.advance_time(Nanos::secs(300));
         assert!(world.gateway.abort_stalled(world.now, CONNECTION));
         world.run();
         assert_eq!(deadline(world), None);
@@ -258,7 +258,7 @@ fn the_health_service_follows_readiness() {
     watch.send(&HealthCheckRequest::default());
     watch.close();
     let mut next = |world: &mut World| {
-        world.wait(Nanos::secs(1));
+        world.advance_time(Nanos::secs(1));
         watch.next::<HealthCheckResponse>(world).map(|response| response.status)
     };
     assert_eq!((next(&mut world), next(&mut world)), (Some(1), None));
@@ -382,7 +382,7 @@ fn floods_of_resets_continuations_and_settings_close_the_connection() {
             &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..], &frames].concat(),
         );
         world.gateway.run_iteration(world.now, world.member());
-        assert_eq!(world.gateway.take_closed().len(), closed_count, "{} bytes", frames.len());
+        assert_eq!(world.gateway.take_closed_connections().len(), closed_count, "{} bytes", frames.len());
         assert_eq!(world.put("a", "1"), 2);
     }
 }

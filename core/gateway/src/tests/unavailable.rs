@@ -26,7 +26,7 @@ const ALL_REASONS: [Unavailable; 4] =
     [Unavailable::Starting, Unavailable::NoLeader, Unavailable::CatchingUp, Unavailable::Lagging];
 
 /// The only error after which etcd's Go client repeats a write.
-fn retry_elsewhere() -> Option<CodeAndText> {
+fn retry_elsewhere_error() -> Option<CodeAndText> {
     Some((Code::Unavailable, "there is no connection available".to_owned()))
 }
 
@@ -59,7 +59,7 @@ impl World {
     /// Advances the time in small steps, so that every timer fires on time.
     fn wait_millis(&mut self, millis: u64) {
         for _ in 0..millis / 10 {
-            self.wait(Nanos::millis(10));
+            self.advance_time(Nanos::millis(10));
         }
     }
 
@@ -87,8 +87,8 @@ fn go_client_is_sent_elsewhere_and_its_write_is_never_executed() {
         world.wait_millis(60);
         assert_eq!(world.error_of(&mut put), None, "an instant rejection would use up the client's attempts");
         world.wait_millis(20);
-        assert_eq!(world.error_of(&mut put), retry_elsewhere(), "{reason:?}");
-        assert_eq!(world.error_of(&mut get), retry_elsewhere(), "{reason:?}");
+        assert_eq!(world.error_of(&mut put), retry_elsewhere_error(), "{reason:?}");
+        assert_eq!(world.error_of(&mut get), retry_elsewhere_error(), "{reason:?}");
 
         world.unavailability = None;
         world.wait_millis(2000);
@@ -108,7 +108,7 @@ fn attempts_of_a_go_client_with_a_long_timeout_outlast_a_long_outage() {
         world.wait_millis(800);
         assert_eq!(world.error_of(&mut put), None, "100 attempts must last for more than a minute");
         world.wait_millis(200);
-        assert_eq!(world.error_of(&mut put), retry_elsewhere());
+        assert_eq!(world.error_of(&mut put), retry_elsewhere_error());
     }
 }
 
@@ -146,10 +146,10 @@ fn write_that_may_have_been_executed_is_never_rejected() {
 
         let (connection, request) = world.stalled_requests.take().unwrap().remove(0);
         let response = ClientResponse::Rejected { request: request.key(), rejection };
-        world.gateway.node_responded(world.now, connection, response);
+        world.gateway.on_node_response(world.now, connection, response);
         world.wait_millis(7000);
         let timed_out = Some((Code::Unavailable, "etcdserver: request timed out".to_owned()));
-        assert_eq!(world.error_of(&mut put), if is_rejected { retry_elsewhere() } else { timed_out });
+        assert_eq!(world.error_of(&mut put), if is_rejected { retry_elsewhere_error() } else { timed_out });
     }
 }
 
@@ -202,7 +202,7 @@ fn new_watch_is_rejected_if_the_member_has_not_caught_up() {
         let mut watch = world.start_watch(start_revision);
         world.wait_millis(600);
         assert_eq!(watch.next::<WatchResponse>(&mut world).is_some(), is_served, "{reason:?}");
-        assert_eq!(watch.failure(), if is_served { None } else { retry_elsewhere() }, "{reason:?}");
+        assert_eq!(watch.failure(), if is_served { None } else { retry_elsewhere_error() }, "{reason:?}");
     }
 }
 
@@ -214,13 +214,13 @@ fn new_watch_is_rejected_if_a_lagging_member_loses_its_leader() {
     world.unavailability.as_mut().unwrap().has_backlog = true;
     let mut watch = world.start_watch(1);
     world.wait_millis(600);
-    assert_eq!(world.error_of(&mut watch), retry_elsewhere());
+    assert_eq!(world.error_of(&mut watch), retry_elsewhere_error());
 }
 
 #[test]
 fn client_that_requires_a_leader_is_told_only_by_a_member_that_has_lost_one() {
     let no_leader = Some((Code::Unavailable, "etcdserver: no leader".to_owned()));
-    for (reason, expected) in [(Unavailable::NoLeader, no_leader), (Unavailable::Starting, retry_elsewhere())] {
+    for (reason, expected) in [(Unavailable::NoLeader, no_leader), (Unavailable::Starting, retry_elsewhere_error())] {
         let mut world = World::new();
         world.become_unavailable(reason);
         world.wait_millis(4000);
@@ -261,7 +261,7 @@ fn keep_alive_stream_is_rejected_after_earlier_responses() {
     world.become_unavailable(Unavailable::NoLeader);
     stream.send(&keep_alive);
     world.wait_millis(600);
-    assert_eq!(world.error_of(&mut stream), retry_elsewhere());
+    assert_eq!(world.error_of(&mut stream), retry_elsewhere_error());
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn stopping_member_sends_waiting_writes_elsewhere() {
     world.become_unavailable(Unavailable::NoLeader);
     let mut put = world.start_put(GO_CLIENT);
     world.gateway.stop(world.now);
-    assert_eq!(world.error_of(&mut put), retry_elsewhere());
+    assert_eq!(world.error_of(&mut put), retry_elsewhere_error());
 }
 
 #[test]
@@ -290,5 +290,5 @@ fn learner_uses_the_error_code_of_the_clients_version() {
     world.become_unavailable(Unavailable::CatchingUp);
     let mut put = world.start_put(&[("client-api-version", "3.4")]);
     world.wait_millis(80);
-    assert_eq!(world.error_of(&mut put), retry_elsewhere());
+    assert_eq!(world.error_of(&mut put), retry_elsewhere_error());
 }

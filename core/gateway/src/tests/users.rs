@@ -35,7 +35,7 @@ fn world_with(gateway: Gateway) -> World {
     world
 }
 
-pub(super) fn world() -> World {
+pub(super) fn world_with_auth() -> World {
     world_with(Gateway::new("http", Limits::default(), 1))
 }
 
@@ -60,7 +60,7 @@ fn read_with(world: &mut World, token: &str) -> (Caller, Option<ReadMode>) {
 
 #[test]
 fn recent_token_is_read_linearizably_and_invalid_token_overrides_the_certificate() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     let (caller, lookup) = read_with(world, "secret.5");
     assert_eq!((caller.borrowed().user(), lookup), (Some("root"), Some(ReadMode::Leader)));
     assert_eq!(read_with(world, "secret.5"), (caller, None));
@@ -71,13 +71,13 @@ fn recent_token_is_read_linearizably_and_invalid_token_overrides_the_certificate
 #[test]
 fn a_token_stays_valid_while_it_is_used() {
     for ttl in [10, 600, 3000] {
-        let world = &mut world();
+        let world = &mut world_with_auth();
         let renewal = AuthRequest::RenewToken { hash: Sha256::digest("secret").into() };
         for request in [AuthRequest::SetTokenTtl(Nanos::secs(ttl)), renewal] {
             world.execute(Access::Write, &request.to_bytes()).unwrap();
         }
         for (pause, user) in [(ttl / 2 - 1, Some("root")); 6].into_iter().chain([(ttl + 1, None)]) {
-            world.wait(Nanos::secs(pause));
+            world.advance_time(Nanos::secs(pause));
             world.execute(Access::Write, &AuthRequest::Status.to_bytes()).unwrap();
             assert_eq!(read_with(world, "secret.4").0.borrowed().user(), user, "{pause} of {ttl} s");
         }
@@ -86,7 +86,7 @@ fn a_token_stays_valid_while_it_is_used() {
 
 #[test]
 fn a_password_needs_a_confidential_connection() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     let login = AuthenticateRequest { name: "root".into(), password: "marker".into() };
     let rejection = world.call::<()>("/etcdserverpb.Auth/Authenticate", &login).unwrap_err();
     assert_eq!(rejection.1, error::PASSWORD_IN_PLAIN_TEXT.text);
@@ -98,22 +98,22 @@ fn automatic_compaction_works_with_authentication_enabled() {
     let retention = Retention { store_bytes: 10_000, ..Retention::default() };
     let world = &mut world_with(Gateway::new("http", Limits::default(), 1).with_retention(retention));
     (0..20).for_each(|_| put(world, "k", 840));
-    world.wait(Nanos::secs(1));
+    world.advance_time(Nanos::secs(1));
     let is_allowed_write = |(_, request): &&(_, iosdb_core::message::ClientRequest)| {
         let Body::Write { payload, .. } = &request.body else { return false };
         world.store.authorize(request.caller.borrowed(), iosdb_core::permissions::Action::Request(payload)).is_ok()
     };
-    assert!(world.requests.iter().filter(is_allowed_write).count() > 0 && world.store.oldest().0 > 0);
+    assert!(world.requests.iter().filter(is_allowed_write).count() > 0 && world.store.oldest_revision().0 > 0);
 }
 
 #[test]
 fn idle_unauthenticated_calls_are_capped_and_do_not_lock_out_users() {
     for (scope, calls_max) in [(Scope::Monitoring, 16), (Scope::Full, 1024)] {
-        let world = &mut world();
+        let world = &mut world_with_auth();
         world.gateway.set_caller(CONNECTION, Caller::from_address(([10, 0, 0, 7], 1).into()));
         world.gateway.set_scope(CONNECTION, scope);
         let _calls: Vec<_> = (0..calls_max + 5).map(|_| world.open("/grpc.health.v1.Health/Check", &[])).collect();
-        world.wait(Nanos::millis(1));
+        world.advance_time(Nanos::millis(1));
         assert_eq!(world.gateway.rejections()[Limit::CallsMax as usize], 5);
         if scope == Scope::Full {
             assert_eq!(read_with(world, "secret.4").0.borrowed().user(), Some("root"));
@@ -123,7 +123,7 @@ fn idle_unauthenticated_calls_are_capped_and_do_not_lock_out_users() {
 
 #[test]
 fn the_monitoring_address_allows_few_streams() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     world.gateway.set_scope(CONNECTION, Scope::Monitoring);
     world.gateway.receive(CONNECTION, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
     world.gateway.run_iteration(world.now, world.member());
@@ -161,7 +161,7 @@ fn checked_users(world: &World) -> Vec<&str> {
 
 #[test]
 fn the_user_of_a_certificate_is_looked_up_once_for_each_change_of_users() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     for name in ["one", "two"] {
         (0..3).for_each(|_| _ = world.put("k", "v"));
         world.execute(Access::Write, &AuthRequest::AddRole { name }.to_bytes()).unwrap();
@@ -185,7 +185,7 @@ fn a_public_method_takes_only_one_short_message() {
         for (bytes, expected_text) in
             [(long, "larger than"), (gzipped(&[0; 9000]), "larger than"), (vec![0; 10], &*error::BAD_MESSAGE.text)]
         {
-            let world = &mut world();
+            let world = &mut world_with_auth();
             let mut call = world.open(path, &[("grpc-encoding", "gzip")]);
             call.send_bytes(bytes);
             call.next::<()>(world);
@@ -196,7 +196,7 @@ fn a_public_method_takes_only_one_short_message() {
 
 #[test]
 fn a_message_is_decompressed_only_after_the_check_of_its_caller() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     world.stalled_requests = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Range", &[("grpc-encoding", "gzip"), ("token", "secret.5")]);
     call.send_bytes(gzipped(&RangeRequest { key: vec![1; 100_000].into(), ..Default::default() }.encode_to_vec()));
@@ -210,20 +210,20 @@ fn a_message_is_decompressed_only_after_the_check_of_its_caller() {
 #[test]
 fn a_long_body_waits_for_the_check_of_its_caller_and_is_discarded_if_that_fails() {
     for is_checked in [true, false] {
-        let world = &mut world();
+        let world = &mut world_with_auth();
         let id = iosdb_core::ConnectionId(8);
         world.stalled_requests = Some(Vec::new());
         world.gateway.connect(id);
         let head = "PUT /keys/k HTTP/1.1\r\nHost: h\r\nToken: secret.5\r\nContent-Length: 109001\r\n\r\n";
         world.gateway.receive(id, format!("{head}{:9000}", "").as_bytes());
         world.run();
-        assert!(!world.gateway.takes_input(id));
+        assert!(!world.gateway.accepts_input(id));
         if is_checked {
             world.resume_requests()
         } else {
-            world.wait(crate::calls::REQUEST_TIMEOUT.times(2))
+            world.advance_time(crate::calls::REQUEST_TIMEOUT.times(2))
         }
-        assert!(world.gateway.takes_input(id));
+        assert!(world.gateway.accepts_input(id));
         world.gateway.receive(id, &[0; 100_000]);
         world.run();
         assert_eq!([world.gateway.has_had_user(id), world.gateway.memory() > 9000], [is_checked; 2]);
@@ -239,7 +239,7 @@ fn a_long_body_waits_for_the_check_of_its_caller_and_is_discarded_if_that_fails(
 #[test]
 #[ignore = "nightly"]
 fn the_cache_of_tokens_is_bounded() {
-    let world = &mut world();
+    let world = &mut world_with_auth();
     let mut secrets: Vec<String> = (0..=4096).map(|number| format!("secret{number}")).collect();
     secrets.sort_by_cached_key(|secret| Sha256::digest(secret));
     for secret in &secrets {

@@ -15,15 +15,15 @@ use iosdb_core::{
 };
 use iosdb_store::{Store, WorkLimits};
 
-fn open(world: &mut World) -> TestCall {
+fn open_watch_stream(world: &mut World) -> TestCall {
     world.open("/etcdserverpb.Watch/Watch", &[])
 }
 
-fn create(stream: &mut TestCall, request: WatchCreateRequest) {
+fn create_watch(stream: &mut TestCall, request: WatchCreateRequest) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) });
 }
 
-fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
+fn watch_request(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() }
 }
 
@@ -61,11 +61,11 @@ fn summarize(response: &WatchResponse) -> String {
 fn created_responses_come_first_and_in_request_order() {
     let mut world = World::new();
     world.put("a", "1");
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 0));
-    create(&mut stream, watch("a", 2));
-    create(&mut stream, WatchCreateRequest { watch_id: 1, ..watch("a", 0) });
-    create(&mut stream, WatchCreateRequest { range_end: bytes("a"), ..watch("b", 0) });
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 0));
+    create_watch(&mut stream, watch_request("a", 2));
+    create_watch(&mut stream, WatchCreateRequest { watch_id: 1, ..watch_request("a", 0) });
+    create_watch(&mut stream, WatchCreateRequest { range_end: bytes("a"), ..watch_request("b", 0) });
     let expected = ["0 created r2", "1 created r2", "-1 created canceled r2", "-1 created canceled r2", "1 +a@2 r2"];
     assert_eq!(responses(&mut stream, &mut world), expected);
     world.put("a", "2");
@@ -74,7 +74,7 @@ fn created_responses_come_first_and_in_request_order() {
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r3"]);
     world.put("a", "3");
     assert_eq!(responses(&mut stream, &mut world), ["1 +a@4 r4"]);
-    create(&mut stream, watch("b", 0));
+    create_watch(&mut stream, watch_request("b", 0));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r4"]);
     assert_eq!(world.gateway.watches(), 2);
     drop(stream);
@@ -85,17 +85,17 @@ fn created_responses_come_first_and_in_request_order() {
 #[test]
 fn delayed_creation_of_a_watch_does_not_end_other_watches() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 0));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     world.stalled_requests = Some(Vec::new());
-    create(&mut stream, watch("a", 0));
+    create_watch(&mut stream, watch_request("a", 0));
     world.run();
     let (connection, read) = world.stalled_requests.take().unwrap().pop().unwrap();
     let rejection = Rejection::TooLarge { limit: 0, actual: 1 };
-    world.gateway.node_responded(world.now, connection, ClientResponse::Rejected { request: read.key(), rejection });
+    world.gateway.on_node_response(world.now, connection, ClientResponse::Rejected { request: read.key(), rejection });
     assert_eq!((responses(&mut stream, &mut world), stream.failure()), (vec![], None));
-    world.wait(Nanos::secs(1));
+    world.advance_time(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["1 created r1"]);
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2", "1 +a@2 r2"]);
@@ -104,8 +104,8 @@ fn delayed_creation_of_a_watch_does_not_end_other_watches() {
 #[test]
 fn rejected_watch_is_reopened_with_backoff() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 0));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     let rejections: usize = (0..100)
         .map(|_| {
@@ -117,7 +117,7 @@ fn rejected_watch_is_reopened_with_backoff() {
         })
         .sum();
     assert!((5..12).contains(&rejections), "{rejections} in ten seconds");
-    world.wait(Nanos::secs(2));
+    world.advance_time(Nanos::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // A watch that is rejected because of overload is not reopened, but canceled.
@@ -128,10 +128,10 @@ fn rejected_watch_is_reopened_with_backoff() {
 #[test]
 fn watch_honours_filters_and_prev_kv() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    let all = || WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("a", 0) };
-    create(&mut stream, all());
-    create(&mut stream, WatchCreateRequest { filters: vec![FilterType::Noput as i32], ..all() });
+    let mut stream = open_watch_stream(&mut world);
+    let all = || WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch_request("a", 0) };
+    create_watch(&mut stream, all());
+    create_watch(&mut stream, WatchCreateRequest { filters: vec![FilterType::Noput as i32], ..all() });
     world.run();
     world.put("a", "x");
     world.put("a", "y");
@@ -145,13 +145,13 @@ fn watch_honours_filters_and_prev_kv() {
 fn an_empty_key_stands_for_the_smallest_key() {
     let mut world = World::new();
     world.put("\0", "v");
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("", 1));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("", 1));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r2", "0 +\0@2 r2"]);
 }
 
 /// A store at revision 5 that is compacted at revision 4.
-fn compacted() -> World {
+fn compacted_world() -> World {
     let mut world = World::new();
     (0..4).for_each(|_| _ = world.put("a", "v"));
     let request = CompactionRequest { revision: 4, physical: false };
@@ -161,25 +161,25 @@ fn compacted() -> World {
 
 #[test]
 fn watch_from_a_compacted_revision_is_created_and_then_canceled() {
-    let mut world = compacted();
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 3));
-    create(&mut stream, watch("a", 5));
+    let mut world = compacted_world();
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 3));
+    create_watch(&mut stream, watch_request("a", 5));
     let expected = ["0 created r5", "1 created r5", "0 canceled compacted 4 r0", "1 +a@5 r5"];
     assert_eq!(responses(&mut stream, &mut world), expected);
     stream.send(&WatchRequest { request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })) });
-    create(&mut stream, watch("a", -1));
+    create_watch(&mut stream, watch_request("a", -1));
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r5", "-1 created canceled r5"]);
 }
 
 #[test]
 fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("a", 4) });
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, WatchCreateRequest { progress_notify: true, ..watch_request("a", 4) });
     request_progress(&mut stream);
     world.put("a", "1");
-    world.wait(Nanos::secs(20));
+    world.advance_time(Nanos::secs(20));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     world.put("a", "2");
     world.put("a", "3");
@@ -189,19 +189,19 @@ fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
 #[test]
 fn progress_is_sent_on_request_and_with_progress_notify() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
+    let mut stream = open_watch_stream(&mut world);
     // A progress request gets a response even if the stream has no watches and the store is empty.
     request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
-    create(&mut stream, watch("a", 0));
-    create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("b", 0) });
+    create_watch(&mut stream, watch_request("a", 0));
+    create_watch(&mut stream, WatchCreateRequest { progress_notify: true, ..watch_request("b", 0) });
     request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1", "-1 r1"]);
     world.put("c", "1");
     request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r2"]);
     world.put("c", "2");
-    world.wait(Nanos::secs(5));
+    world.advance_time(Nanos::secs(5));
     assert_eq!(responses(&mut stream, &mut world), ["1 r3"]);
 }
 
@@ -209,8 +209,8 @@ fn progress_is_sent_on_request_and_with_progress_notify() {
 fn progress_never_runs_ahead_of_an_event() {
     let mut world = World::new();
     (0..40).for_each(|number| _ = world.put("a", &"v".repeat(number * 10)));
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 2));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 2));
     request_progress(&mut stream);
     let mut next_revision = 2;
     let mut progress = None;
@@ -231,24 +231,24 @@ fn progress_never_runs_ahead_of_an_event() {
 fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     let mut world = World::new();
     (0..9).for_each(|_| _ = world.put("a", &"v".repeat(1000)));
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("b", 0));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("b", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r10"]);
     request_progress(&mut stream);
-    create(&mut stream, watch("a", 8));
+    create_watch(&mut stream, watch_request("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
     assert_eq!(responses(&mut stream, &mut world), expected);
     // The progress request gets no response while the start revision of any watch is in the future.
     request_progress(&mut stream);
-    create(&mut stream, watch("a", 99));
+    create_watch(&mut stream, watch_request("a", 99));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);
 }
 
 #[test]
 fn requested_progress_does_not_wait_for_a_watch_that_has_ended() {
-    let mut world = compacted();
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 3));
+    let mut world = compacted_world();
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 3));
     request_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["0 created r5", "0 canceled compacted 4 r0", "-1 r5"]);
 }
@@ -263,8 +263,8 @@ fn large_revision_is_fragmented_only_on_request() {
     for (fragment, events) in
         [(false, vec!["0 +a@2 +b@2 +c@2 +d@2 r2"]), (true, vec!["0 part +a@2 +b@2 +c@2 r2", "0 +d@2 r2"])]
     {
-        let mut stream = open(&mut world);
-        create(&mut stream, WatchCreateRequest { fragment, range_end: bytes("\0"), ..watch("a", 2) });
+        let mut stream = open_watch_stream(&mut world);
+        create_watch(&mut stream, WatchCreateRequest { fragment, range_end: bytes("\0"), ..watch_request("a", 2) });
         assert_eq!(responses(&mut stream, &mut world)[1..], events);
     }
 }
@@ -275,8 +275,11 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
         let mut world = World::new();
         world.set_limits(crate::Limits { reply_bytes_max, ..Default::default() });
         (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
-        let mut stream = open(&mut world);
-        create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });
+        let mut stream = open_watch_stream(&mut world);
+        create_watch(
+            &mut stream,
+            WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch_request("0", 0) },
+        );
         assert_eq!(responses(&mut stream, &mut world), ["0 created r13"]);
         let delete = DeleteRangeRequest { key: bytes("0"), range_end: bytes("\0"), prev_kv: false };
         assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
@@ -293,9 +296,9 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
 fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
     let mut world = World::new();
     world.role = ReportedRole::Learner;
-    let mut stream = open(&mut world);
-    create(&mut stream, watch("a", 1));
-    create(&mut stream, watch("a", 0));
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, watch_request("a", 1));
+    create_watch(&mut stream, watch_request("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     assert_eq!(stream.failure().expect("the stream has ended").1, "etcdserver: rpc not supported for learner");
 }
@@ -303,8 +306,8 @@ fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
 #[test]
 fn a_burst_of_progress_requests_causes_one_node_request_per_watch() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    (0..50).for_each(|_| create(&mut stream, watch("a", 0)));
+    let mut stream = open_watch_stream(&mut world);
+    (0..50).for_each(|_| create_watch(&mut stream, watch_request("a", 0)));
     assert_eq!(responses(&mut stream, &mut world).len(), 50);
     world.requests.clear();
     (0..50).for_each(|_| request_progress(&mut stream));
@@ -315,20 +318,20 @@ fn a_burst_of_progress_requests_causes_one_node_request_per_watch() {
 #[test]
 fn requested_progress_is_that_of_the_slowest_watch() {
     let mut world = World::new();
-    let mut stream = open(&mut world);
-    ["a", "b"].into_iter().for_each(|key| create(&mut stream, watch(key, 2)));
+    let mut stream = open_watch_stream(&mut world);
+    ["a", "b"].into_iter().for_each(|key| create_watch(&mut stream, watch_request(key, 2)));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1"]);
     let tags = Vec::from_iter(world.watches.keys().copied());
     let connection = world.watches[&tags[0]].connection;
-    world.paused.push(connection);
+    world.paused_connections.push(connection);
     request_progress(&mut stream);
     world.run();
     world.put("a", "1");
     for (tag, next) in tags.into_iter().zip([2, 3]) {
         let progress = ClientResponse::Events { tag, from: Revision(2), next: Revision(next), payload: bytes("") };
-        world.gateway.node_responded(world.now, connection, progress);
+        world.gateway.on_node_response(world.now, connection, progress);
     }
-    world.paused.clear();
+    world.paused_connections.clear();
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1", "0 +a@2 r2"]);
 }
 
@@ -336,18 +339,18 @@ fn requested_progress_is_that_of_the_slowest_watch() {
 fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
     let mut world = World::new();
     world.store = Store::with_work_limits(Default::default(), WorkLimits { reply_bytes: 1024, ..WorkLimits::DEFAULT });
-    let mut stream = open(&mut world);
-    create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), ..watch("a", 2) });
+    let mut stream = open_watch_stream(&mut world);
+    create_watch(&mut stream, WatchCreateRequest { range_end: bytes("\0"), ..watch_request("a", 2) });
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    world.paused.extend(world.watches.values().map(|watch| watch.connection));
+    world.paused_connections.extend(world.watches.values().map(|watch| watch.connection));
     let put = |key| PutRequest { key: bytes(key), value: bytes(&"v".repeat(2000)), ..Default::default() };
     let success = ["a", "b"].map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).into();
     assert!(world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &TxnRequest { success, ..Default::default() }).is_ok());
-    world.paused.clear();
+    world.paused_connections.clear();
     world.serve_watches();
     assert!(world.watches.values().all(|watch| watch.next.offset == 1), "the node has sent one of two events");
     world.reject_watches(&Rejection::NotReady);
     world.run();
-    world.wait(Nanos::secs(1));
+    world.advance_time(Nanos::secs(1));
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 +b@2 r2"]);
 }

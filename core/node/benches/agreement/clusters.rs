@@ -50,7 +50,7 @@ impl BenchReplica {
     }
 
     /// Completes the journal's writes, and discards their data.
-    fn sync(&mut self, now: Time) {
+    fn complete_journal_writes(&mut self, now: Time) {
         let mut actions = Vec::new();
         loop {
             self.journal.flush(now, &mut actions);
@@ -66,7 +66,7 @@ impl BenchReplica {
 
     /// Drives the replica as a node would, except that it marks committed batches as applied without executing them.
     fn settle(&mut self, now: Time) {
-        self.sync(now);
+        self.complete_journal_writes(now);
         self.run_iteration(now, Replica::release);
         while self.applied < self.replica.member.log().commit_index() {
             self.applied = self.applied.next();
@@ -115,8 +115,9 @@ impl ReplicaCluster {
             member.run_iteration(Time::ZERO, Replica::start);
             for peer in 0..NODES {
                 if NodeId(peer) != member.replica.member.id() {
-                    member
-                        .run_iteration(Time::ZERO, |replica, context| replica.link(context, NodeId(peer), true, true));
+                    member.run_iteration(Time::ZERO, |replica, context| {
+                        replica.on_link_change(context, NodeId(peer), true, true)
+                    });
                 }
             }
         }

@@ -268,7 +268,7 @@ impl<T> FairQueue<T> {
         } else if queue.credit > 0 {
             return Some(item);
         }
-        self.find_next_turn();
+        self.rotate_to_next_turn();
         Some(item)
     }
 
@@ -276,13 +276,13 @@ impl<T> FairQueue<T> {
     pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
         if let Some(queue) = self.queues.get_mut(&tenant) {
             queue.credit -= bytes.cast_signed();
-            self.find_next_turn();
+            self.rotate_to_next_turn();
         }
     }
 
     /// Rotates `turns` until the first tenant has credit. Each tenant that is passed over gets a new quantum. A
     /// tenant's debt is forgiven if no other tenant is waiting.
-    fn find_next_turn(&mut self) {
+    fn rotate_to_next_turn(&mut self) {
         let is_alone = self.turns.len() == 1;
         while let Some(queue) = self.turns.front().and_then(|first| self.queues.get_mut(first))
             && queue.credit <= 0
@@ -306,7 +306,7 @@ impl<T> FairQueue<T> {
             !queue.items.is_empty()
         });
         self.turns.retain(|tenant| self.queues.contains_key(tenant));
-        self.find_next_turn();
+        self.rotate_to_next_turn();
     }
 
     /// Checks the cached totals, and that each item's recorded size matches `bytes_of`.

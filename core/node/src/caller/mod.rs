@@ -114,13 +114,13 @@ impl Caller {
     }
 
     /// This caller as [`Principal::LoggedIn`].
-    pub fn logged_in(&self, user: &str, version: u64) -> Result<Self, UserNameError> {
+    pub fn with_login(&self, user: &str, version: u64) -> Result<Self, UserNameError> {
         Self::check_user(user).map(|()| self.with_principal(&[&[LOGGED_IN], &version.to_le_bytes(), user.as_bytes()]))
     }
 
     /// This caller as [`Principal::Rejected`].
     #[must_use]
-    pub fn rejected(&self) -> Self {
+    pub fn with_rejected_credentials(&self) -> Self {
         self.with_principal(&[&[REJECTED]])
     }
 
@@ -131,8 +131,8 @@ impl Caller {
 
     /// This caller, marked as relayed: a member's gateway sends the caller's request in a session that the member owns.
     #[must_use]
-    pub(crate) fn relayed(&self) -> Self {
-        match self.borrowed().kind() {
+    pub(crate) fn as_relayed(&self) -> Self {
+        match self.borrowed().split_principal_tag() {
             (0, _) => self.clone(),
             (kind, rest) => self.with_principal(&[&[kind | RELAYED], rest]),
         }
@@ -168,7 +168,7 @@ impl Caller {
 
 impl<'a> CallerRef<'a> {
     pub fn principal(self) -> Principal<'a> {
-        let (kind, rest) = self.kind();
+        let (kind, rest) = self.split_principal_tag();
         let logged_in = |(version, name): (&[u8; 8], &'a [u8])| {
             Some(Principal::LoggedIn { name: non_empty_str(name)?, version: u64::from_le_bytes(*version) })
         };
@@ -209,17 +209,17 @@ impl<'a> CallerRef<'a> {
 
     /// Whether this caller's request is sent in a member's session, rather than in a session of the caller's own user.
     pub(crate) fn is_in_session_of_member(self) -> bool {
-        let (kind, _) = self.kind();
+        let (kind, _) = self.split_principal_tag();
         kind == MEMBER || kind & RELAYED != 0
     }
 
     /// Whether both callers have the same authenticated identity, and so may receive each other's replies.
     pub(crate) fn has_same_principal(self, other: CallerRef<'_>) -> bool {
-        self.kind() == other.kind()
+        self.split_principal_tag() == other.split_principal_tag()
     }
 
     /// Splits the encoded principal into its tag (0 if unauthenticated) and the remaining bytes.
-    fn kind(self) -> (u8, &'a [u8]) {
+    fn split_principal_tag(self) -> (u8, &'a [u8]) {
         match self.parts()[1] {
             [] => (0, &[]),
             [kind @ ..b' ', rest @ ..] => (*kind, rest),
@@ -245,7 +245,7 @@ impl<'a> CallerRef<'a> {
     #[inline]
     pub fn author_bytes(self) -> [&'a [u8]; 3] {
         let [address, _, program] = self.parts();
-        let (kind, rest) = self.kind();
+        let (kind, rest) = self.split_principal_tag();
         let user = match kind & !RELAYED {
             CERTIFIED => rest,
             LOGGED_IN => rest.get(size_of::<u64>()..).unwrap_or_default(),
@@ -343,42 +343,46 @@ mod tests {
     use super::*;
     use alloc::string::ToString;
 
-    fn at(address: &str) -> Caller {
+    fn caller_at(address: &str) -> Caller {
         Caller::from_address(address.parse().unwrap())
     }
 
     #[test]
     fn address_user_and_program_can_be_read_back() {
-        let ada = at("10.0.0.7:4100").with_program("ios").with_user("ada").unwrap();
+        let ada = caller_at("10.0.0.7:4100").with_program("ios").with_user("ada").unwrap();
         assert_eq!(ada.to_string(), "ada@10.0.0.7:4100 (ios)");
-        assert_eq!(at("[::ffff:10.0.0.7]:1"), at("10.0.0.7:1"));
-        assert_eq!(at("[fe80::1]:9").to_string(), "[fe80::1]:9");
+        assert_eq!(caller_at("[::ffff:10.0.0.7]:1"), caller_at("10.0.0.7:1"));
+        assert_eq!(caller_at("[fe80::1]:9").to_string(), "[fe80::1]:9");
         assert_eq!(Caller::ANONYMOUS.with_program(""), Caller::ANONYMOUS);
     }
 
     #[test]
     fn lengths_are_bounded_and_a_user_is_never_shortened() {
-        let longest = at("[fe80::1]:9").with_user(&"u".repeat(Caller::USER_MAX)).unwrap().with_program([0x1b; 999]);
+        let longest =
+            caller_at("[fe80::1]:9").with_user(&"u".repeat(Caller::USER_MAX)).unwrap().with_program([0x1b; 999]);
         assert!(longest.borrowed().bytes().len() <= 255);
         assert_eq!(longest.borrowed().program(), Some(&*"?".repeat(Caller::PROGRAM_MAX)));
         assert_eq!(longest.with_user(&"u".repeat(Caller::USER_MAX + 1)), Err(UserNameError));
         assert_eq!(longest.with_user("a\nb"), Err(UserNameError));
         let name = "u".repeat(Caller::USER_MAX);
-        let relayed = longest.logged_in(&name, 7).unwrap().relayed();
+        let relayed = longest.with_login(&name, 7).unwrap().as_relayed();
         assert_eq!(Caller::try_from(Vec::from(relayed.clone())), Ok(relayed.clone()));
         assert_eq!(relayed.borrowed().principal(), Principal::LoggedIn { name: &name, version: 7 });
-        assert_eq!(longest.relayed().borrowed().principal(), Principal::Certified(&name));
-        assert_eq!(longest.rejected().relayed().borrowed().principal(), Principal::Rejected);
+        assert_eq!(longest.as_relayed().borrowed().principal(), Principal::Certified(&name));
+        assert_eq!(longest.with_rejected_credentials().as_relayed().borrowed().principal(), Principal::Rejected);
     }
 
     #[test]
     fn a_tenant_is_a_user_or_else_an_ip_address() {
         let tenant = |caller: Caller| caller.borrowed().tenant();
-        let ada = tenant(at("10.0.0.7:1").with_user("ada").unwrap());
-        assert_eq!(tenant(at("10.0.0.8:2").logged_in("ada", 3).unwrap().relayed()), ada);
-        assert_ne!(tenant(at("10.0.0.7:1").with_user("bob").unwrap()), ada);
-        assert_eq!(tenant(at("10.0.0.7:1").rejected()), tenant(at("10.0.0.7:2").with_program("ios").as_member()));
-        assert_ne!(tenant(at("10.0.0.7:1")), tenant(at("10.0.0.8:1")));
+        let ada = tenant(caller_at("10.0.0.7:1").with_user("ada").unwrap());
+        assert_eq!(tenant(caller_at("10.0.0.8:2").with_login("ada", 3).unwrap().as_relayed()), ada);
+        assert_ne!(tenant(caller_at("10.0.0.7:1").with_user("bob").unwrap()), ada);
+        assert_eq!(
+            tenant(caller_at("10.0.0.7:1").with_rejected_credentials()),
+            tenant(caller_at("10.0.0.7:2").with_program("ios").as_member())
+        );
+        assert_ne!(tenant(caller_at("10.0.0.7:1")), tenant(caller_at("10.0.0.8:1")));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The text with which the audit log describes a denied request, if the denial concerns the request's caller or session
 /// rather than its payload.
-pub(crate) const USE_OF_SESSION: &str = "use of a session";
+pub(crate) const SESSION_DENIAL_TEXT: &str = "use of a session";
 
 /// A permission that does not depend on keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -48,7 +48,7 @@ pub struct ClusterChoice {
     /// connect there.
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
-    given: Vec<GivenEndpoint>,
+    given_endpoints: Vec<GivenEndpoint>,
     /// Endpoints whose latest response came from another cluster; at most [`FOREIGN_ENDPOINTS_MAX`].
     foreign_endpoints: BTreeMap<String, ClusterId>,
 }
@@ -56,12 +56,12 @@ pub struct ClusterChoice {
 #[derive(Clone, Debug)]
 struct GivenEndpoint {
     address: String,
-    response: Response,
+    response: EndpointResponse,
 }
 
 /// What the query of a given endpoint has revealed.
 #[derive(Clone, Debug)]
-enum Response {
+enum EndpointResponse {
     /// The endpoint has not been queried yet.
     NotQueried,
     /// The endpoint could not be reached, or did not respond in time.
@@ -77,7 +77,7 @@ enum Response {
 }
 
 /// The evidence for one cluster.
-struct Evidence {
+struct ClusterEvidence {
     cluster: ClusterInfo,
     /// Number of given endpoints at which the cluster responds.
     responding_endpoints: usize,
@@ -87,7 +87,7 @@ struct Evidence {
     accounted_endpoints: usize,
 }
 
-impl Evidence {
+impl ClusterEvidence {
     /// Whether at least two members respond, and they are enough to commit a write.
     fn has_quorum(&self) -> bool {
         self.responders.len() >= usize::from(self.cluster.quorum).max(2)
@@ -100,10 +100,10 @@ impl ClusterChoice {
         let mut given: Vec<GivenEndpoint> = Vec::new();
         for address in addresses {
             if given.iter().all(|known| known.address != *address) {
-                given.push(GivenEndpoint { address: address.clone(), response: Response::NotQueried });
+                given.push(GivenEndpoint { address: address.clone(), response: EndpointResponse::NotQueried });
             }
         }
-        Self { chosen: None, chosen_address: None, given, foreign_endpoints: BTreeMap::new() }
+        Self { chosen: None, chosen_address: None, given_endpoints: given, foreign_endpoints: BTreeMap::new() }
     }
 
     /// The client's cluster, once it is known.
@@ -117,8 +117,8 @@ impl ClusterChoice {
             return;
         }
         self.chosen = Some(cluster);
-        for GivenEndpoint { address, response } in self.given.drain(..) {
-            let Response::Member { cluster: ClusterInfo { id, .. }, .. } = response else { continue };
+        for GivenEndpoint { address, response } in self.given_endpoints.drain(..) {
+            let EndpointResponse::Member { cluster: ClusterInfo { id, .. }, .. } = response else { continue };
             if id == cluster {
                 self.chosen_address.get_or_insert(address);
             } else if self.foreign_endpoints.len() < FOREIGN_ENDPOINTS_MAX {
@@ -142,12 +142,13 @@ impl ClusterChoice {
                 }
             }
             (Some(_), _) => _ = self.foreign_endpoints.remove(address),
-            (None, None) => self.record_and_decide(address, Response::NotBootstrapped),
+            (None, None) => self.record_and_decide(address, EndpointResponse::NotBootstrapped),
             (None, Some(cluster)) => {
-                let is_listed =
-                    |position: &usize| members.values().any(|listed| *listed == self.given[*position].address);
-                let listed_positions = (0..self.given.len()).filter(is_listed).collect();
-                self.record_and_decide(address, Response::Member { node, cluster, listed_positions });
+                let is_listed = |position: &usize| {
+                    members.values().any(|listed| *listed == self.given_endpoints[*position].address)
+                };
+                let listed_positions = (0..self.given_endpoints.len()).filter(is_listed).collect();
+                self.record_and_decide(address, EndpointResponse::Member { node, cluster, listed_positions });
             }
         }
     }
@@ -155,14 +156,18 @@ impl ClusterChoice {
     /// Records that no member has responded at this address. If a member has responded there before, that response is
     /// kept.
     pub fn record_silence(&mut self, address: &str) {
-        if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::NotQueried)) {
-            self.record_and_decide(address, Response::Silent);
+        if self
+            .given_endpoints
+            .iter()
+            .any(|given| given.address == address && matches!(given.response, EndpointResponse::NotQueried))
+        {
+            self.record_and_decide(address, EndpointResponse::Silent);
         }
     }
 
     /// Whether any given endpoint is still to be queried.
     pub(super) fn has_unqueried_endpoints(&self) -> bool {
-        self.given.iter().any(|given| matches!(given.response, Response::NotQueried))
+        self.given_endpoints.iter().any(|given| matches!(given.response, EndpointResponse::NotQueried))
     }
 
     /// A given endpoint at which the chosen cluster has responded. Only the first call after the choice returns it.
@@ -170,8 +175,8 @@ impl ClusterChoice {
         self.chosen_address.take()
     }
 
-    fn record_and_decide(&mut self, address: &str, response: Response) {
-        if let Some(given) = self.given.iter_mut().find(|given| given.address == address) {
+    fn record_and_decide(&mut self, address: &str, response: EndpointResponse) {
+        if let Some(given) = self.given_endpoints.iter_mut().find(|given| given.address == address) {
             given.response = response;
         }
         if let Some(cluster) = self.decide() {
@@ -181,9 +186,9 @@ impl ClusterChoice {
 
     /// Applies the rules in the module documentation.
     fn decide(&self) -> Option<ClusterId> {
-        let total = self.given.len();
+        let total = self.given_endpoints.len();
         let candidates = self.collect_evidence();
-        let is_decisive = |evidence: &&Evidence| {
+        let is_decisive = |evidence: &&ClusterEvidence| {
             evidence.accounted_endpoints == total || evidence.responding_endpoints * 2 > total && evidence.has_quorum()
         };
         if let Some(evidence) = candidates.iter().find(is_decisive) {
@@ -192,11 +197,11 @@ impl ClusterChoice {
         if self.has_unqueried_endpoints() {
             return None;
         }
-        let is_plausible = |evidence: &&Evidence| {
+        let is_plausible = |evidence: &&ClusterEvidence| {
             let tolerated_failures = evidence.cluster.members.saturating_sub(evidence.cluster.quorum);
             evidence.has_quorum() || total - evidence.accounted_endpoints <= usize::from(tolerated_failures)
         };
-        let plausible: Vec<&Evidence> = candidates.iter().filter(is_plausible).collect();
+        let plausible: Vec<&ClusterEvidence> = candidates.iter().filter(is_plausible).collect();
         let max_accounted = plausible.iter().map(|evidence| evidence.accounted_endpoints).max()?;
         let mut best = plausible.into_iter().filter(|evidence| evidence.accounted_endpoints == max_accounted);
         let winner = best.next()?;
@@ -205,18 +210,18 @@ impl ClusterChoice {
     }
 
     /// The evidence for each cluster that has responded, in the order of the endpoints.
-    fn collect_evidence(&self) -> Vec<Evidence> {
-        let mut candidates: Vec<Evidence> = Vec::new();
-        for given in &self.given {
-            let Response::Member { cluster, .. } = &given.response else { continue };
+    fn collect_evidence(&self) -> Vec<ClusterEvidence> {
+        let mut candidates: Vec<ClusterEvidence> = Vec::new();
+        for given in &self.given_endpoints {
+            let EndpointResponse::Member { cluster, .. } = &given.response else { continue };
             if candidates.iter().any(|evidence| evidence.cluster.id == cluster.id) {
                 continue;
             }
             let mut accounted_positions = BTreeSet::new();
             let mut responding_endpoints = 0;
             let mut responders = BTreeSet::new();
-            for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
-                if let Response::Member { node, cluster: reported, listed_positions } = response
+            for (position, GivenEndpoint { response, .. }) in self.given_endpoints.iter().enumerate() {
+                if let EndpointResponse::Member { node, cluster: reported, listed_positions } = response
                     && reported.id == cluster.id
                 {
                     responding_endpoints += 1;
@@ -225,7 +230,7 @@ impl ClusterChoice {
                     accounted_positions.extend(listed_positions);
                 }
             }
-            candidates.push(Evidence {
+            candidates.push(ClusterEvidence {
                 cluster: *cluster,
                 responding_endpoints,
                 responders,
@@ -252,15 +257,16 @@ impl ClusterChoice {
                 )
             });
         }
-        let responses: Vec<String> = self.given.iter().map(GivenEndpoint::describe).collect();
+        let responses: Vec<String> = self.given_endpoints.iter().map(GivenEndpoint::describe).collect();
         let responses = responses.join("; ");
-        if self.given.iter().any(|given| matches!(given.response, Response::Member { .. })) {
+        if self.given_endpoints.iter().any(|given| matches!(given.response, EndpointResponse::Member { .. })) {
             return Some(format!(
                 "the endpoints may belong to different clusters: {responses}. Name endpoints of one cluster only, or \
                  start the members that do not answer"
             ));
         }
-        let awaits_bootstrap = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
+        let awaits_bootstrap =
+            self.given_endpoints.iter().any(|given| matches!(given.response, EndpointResponse::NotBootstrapped));
         awaits_bootstrap
             .then(|| format!("the cluster is not bootstrapped yet, and bootstrap needs all members: {responses}"))
     }
@@ -270,10 +276,10 @@ impl GivenEndpoint {
     fn describe(&self) -> String {
         let address = &self.address;
         match &self.response {
-            Response::NotQueried => format!("{address} was not asked in time"),
-            Response::Silent => format!("{address} does not answer"),
-            Response::NotBootstrapped => format!("{address} belongs to no cluster yet, or is in quarantine"),
-            Response::Member { cluster: ClusterInfo { id, members, .. }, .. } => {
+            EndpointResponse::NotQueried => format!("{address} was not asked in time"),
+            EndpointResponse::Silent => format!("{address} does not answer"),
+            EndpointResponse::NotBootstrapped => format!("{address} belongs to no cluster yet, or is in quarantine"),
+            EndpointResponse::Member { cluster: ClusterInfo { id, members, .. }, .. } => {
                 let plural = if *members == 1 { "" } else { "s" };
                 format!("{address} belongs to cluster {id}, which has {members} member{plural}")
             }

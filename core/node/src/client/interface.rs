@@ -129,7 +129,7 @@ pub enum ClientOutput {
         payload: Bytes,
     },
     /// A watch has ended, and was not continued at another member.
-    WatchEnded { watch: WatchId, why: WatchEnd },
+    WatchEnded { watch: WatchId, reason: WatchEnd },
     /// A trace event. No behaviour depends on it.
     Event(ClientEvent),
     /// The client is closed. From now on it rejects every new operation.
@@ -148,9 +148,9 @@ pub enum Outcome {
         reply: Bytes,
     },
     /// The operation was not executed and never will be.
-    NotDone { why: WhyNotDone },
+    NotDone { reason: WhyNotDone },
     /// The outcome is unknown: the operation may have been executed, or may still be, but at most once.
-    Unknown { why: WhyUnknown },
+    Unknown { reason: WhyUnknown },
 }
 
 /// The reason why a watch has ended.

@@ -45,9 +45,9 @@ pub(super) struct Links {
     /// Number of redirects since the last move in the ring, or the last success.
     redirects: u32,
     /// Number of completed laps of the ring.
-    laps: u32,
+    ring_laps: u32,
     /// Number of connections that broke or could not be made since a node last responded.
-    failures: u32,
+    connection_failures: u32,
     /// No connection is made before this time.
     connect_at: Time,
     /// The initial and minimum timeout of an attempt.
@@ -84,7 +84,7 @@ struct Link {
     members_requested_at: Option<Time>,
     /// When the client sent the first request that followed the endpoint's last response. This time is kept after the
     /// operation completes. Otherwise, operations with deadlines below `timeout` would never reveal a dead endpoint.
-    requested_at: Option<Time>,
+    awaiting_response_since: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's response
     /// arrives.
@@ -156,7 +156,7 @@ impl Link {
             switch_condition: None,
             is_unreachable: false,
             members_requested_at: None,
-            requested_at: None,
+            awaiting_response_since: None,
             timeout,
             timed_out_at: Time::ZERO,
         }
@@ -164,8 +164,9 @@ impl Link {
 
     /// When the connection counts as dead, unless a response arrives.
     fn response_deadline(&self) -> Option<Time> {
-        let requested_at =
-            self.requested_at.filter(|_| matches!(self.state, LinkState::Handshaking { .. } | LinkState::Up { .. }));
+        let requested_at = self
+            .awaiting_response_since
+            .filter(|_| matches!(self.state, LinkState::Handshaking { .. } | LinkState::Up { .. }));
         requested_at.map(|requested_at| requested_at + self.timeout)
     }
 }
@@ -178,8 +179,8 @@ impl Links {
             current,
             ring_position: current,
             redirects: 0,
-            laps: 0,
-            failures: 0,
+            ring_laps: 0,
+            connection_failures: 0,
             connect_at: now,
             try_timeout,
         }
@@ -224,13 +225,13 @@ impl Links {
     }
 
     /// The endpoints of the ring that have no connection.
-    pub fn unconnected(&self) -> Vec<EndpointId> {
+    pub fn unconnected_endpoints(&self) -> Vec<EndpointId> {
         let ring = (0..self.links.len()).filter(|position| !self.is_skipped(*position)).map(EndpointId);
         ring.filter(|endpoint| self.state(*endpoint) == LinkState::Down).collect()
     }
 
     /// The endpoints, other than the current one, at which `node` might respond.
-    pub fn candidates_for(&self, node: NodeId) -> Vec<EndpointId> {
+    pub fn endpoints_for_member(&self, node: NodeId) -> Vec<EndpointId> {
         let is_candidate = |link: &Link| match link.state {
             LinkState::Up { .. } => link.node == Some(node),
             _ => link.node.is_none_or(|known| known == node) || link.reported_node == Some(node),
@@ -288,13 +289,13 @@ impl Links {
     }
 
     /// Finds a connection attempt that takes too long.
-    pub fn find_overdue(&self, now: Time) -> Option<EndpointId> {
+    pub fn find_overdue_connect(&self, now: Time) -> Option<EndpointId> {
         let is_overdue = |link: &Link| matches!(link.state, LinkState::Connecting { until } if now >= until);
         self.links.iter().position(is_overdue).map(EndpointId)
     }
 
     /// Finds a connection that has waited for a response for longer than its timeout.
-    pub fn find_silent(&self, now: Time) -> Option<EndpointId> {
+    pub fn find_silent_connection(&self, now: Time) -> Option<EndpointId> {
         self.links
             .iter()
             .position(|link| link.response_deadline().is_some_and(|deadline| deadline <= now))
@@ -310,13 +311,13 @@ impl Links {
 
     /// Records that a request was sent.
     pub fn record_request(&mut self, endpoint: EndpointId, now: Time) {
-        self.links[endpoint.0].requested_at.get_or_insert(now);
+        self.links[endpoint.0].awaiting_response_since.get_or_insert(now);
     }
 
     /// Records that a member of the client's cluster has responded: the endpoint is alive.
     pub fn record_response(&mut self, endpoint: EndpointId, now: Time) {
-        self.links[endpoint.0].requested_at = None;
-        self.failures = 0;
+        self.links[endpoint.0].awaiting_response_since = None;
+        self.connection_failures = 0;
         self.connect_at = now;
     }
 
@@ -324,12 +325,12 @@ impl Links {
     pub fn begin_handshake(&mut self, endpoint: EndpointId, connection: Tag, now: Time) {
         let link = &mut self.links[endpoint.0];
         link.state = LinkState::Handshaking { connection };
-        link.requested_at = Some(now);
+        link.awaiting_response_since = Some(now);
         link.members_requested_at = Some(now);
     }
 
     /// Records that the connection leads to this member of the client's cluster, so that requests may be sent.
-    pub fn confirm(&mut self, endpoint: EndpointId, connection: Tag, node: NodeId) {
+    pub fn confirm_handshake(&mut self, endpoint: EndpointId, connection: Tag, node: NodeId) {
         let link = &mut self.links[endpoint.0];
         link.state = LinkState::Up { connection };
         link.node = Some(node);
@@ -391,7 +392,7 @@ impl Links {
 
     /// Records a report that `node` has `address`. If some member has already identified itself at that address, that
     /// identification takes precedence over the report.
-    pub fn learn(&mut self, node: NodeId, address: &str) -> LearnResult {
+    pub fn learn_address(&mut self, node: NodeId, address: &str) -> LearnResult {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
             link.reported_node = Some(node);
@@ -413,7 +414,7 @@ impl Links {
             // An existing connection is kept until it breaks.
             *old_link = Link {
                 state: old_link.state,
-                requested_at: old_link.requested_at,
+                awaiting_response_since: old_link.awaiting_response_since,
                 members_requested_at: old_link.members_requested_at,
                 ..link
             };
@@ -427,9 +428,9 @@ impl Links {
     }
 
     /// Counts a failed connection, and returns the number of failures since a node last responded.
-    pub fn count_failure(&mut self) -> u32 {
-        self.failures = self.failures.saturating_add(1);
-        self.failures
+    pub fn count_connection_failure(&mut self) -> u32 {
+        self.connection_failures = self.connection_failures.saturating_add(1);
+        self.connection_failures
     }
 
     pub fn connect_not_before(&mut self, time: Time) {
@@ -510,13 +511,13 @@ impl Links {
     }
 
     /// Moves to the next endpoint in the ring that is not the current one.
-    pub fn advance(&mut self) {
+    pub fn advance_in_ring(&mut self) {
         let count = self.links.len();
         let mut ring = (1..=count).map(|offset| (self.ring_position.0 + offset) % count);
         let next = ring.find(|position| *position != self.current.0 && !self.is_skipped(*position));
         // If there is no other endpoint, stay at the current one.
         let next = next.map_or(self.current, EndpointId);
-        self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring_position.0));
+        self.ring_laps = self.ring_laps.wrapping_add(u32::from(next.0 <= self.ring_position.0));
         self.ring_position = next;
         self.current = self.ring_position;
         self.redirects = 0;
@@ -528,12 +529,12 @@ impl Links {
         let link = &self.links[position];
         let given_links = &self.links[..self.given_count];
         let is_duplicate = || given_links.iter().any(|given| given.node == link.node && !given.is_unreachable);
-        let is_gone = link.is_unlisted && link.is_unreachable && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
+        let is_gone = link.is_unlisted && link.is_unreachable && !self.ring_laps.is_multiple_of(UNLISTED_VISIT_LAPS);
         position >= self.given_count && (is_gone || link.node == link.reported_node && is_duplicate())
     }
 
     /// The first endpoint that satisfies `matches`, and whose connection is in any state but `Down`.
-    pub fn find_alive(&self, matches: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
+    pub fn find_active_endpoint(&self, matches: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
         let mut links = self.links.iter().enumerate();
         let found = links.find(|(position, link)| link.state != LinkState::Down && matches(EndpointId(*position)));
         found.map(|(position, _)| EndpointId(position))
@@ -551,9 +552,9 @@ mod tests {
     }
 
     /// Advances `steps` times in the ring, and returns the visited endpoints.
-    fn walk(links: &mut Links, steps: usize) -> Vec<usize> {
+    fn walk_ring(links: &mut Links, steps: usize) -> Vec<usize> {
         let mut step = || {
-            links.advance();
+            links.advance_in_ring();
             links.current().0
         };
         (0..steps).map(|_| step()).collect()
@@ -562,39 +563,39 @@ mod tests {
     #[test]
     fn learned_endpoints_join_the_ring_unless_a_given_one_belongs_to_the_same_member() {
         let mut links = links(2);
-        links.confirm(EndpointId(1), Tag(1), NodeId(1));
+        links.confirm_handshake(EndpointId(1), Tag(1), NodeId(1));
         for node in 0..3 {
-            links.learn(NodeId(node), &format!("b{node}"));
+            links.learn_address(NodeId(node), &format!("b{node}"));
         }
         // The learned endpoints 2, 3 and 4 belong to n0, n1 and n2. The ring skips endpoint 3, because n1 also responds
         // at the given endpoint 1.
-        assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
+        assert_eq!(walk_ring(&mut links, 5), [1, 2, 4, 0, 1]);
         // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
         links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });
         links.record_disconnect(EndpointId(1));
-        assert_eq!(walk(&mut links, 5), [2, 3, 4, 0, 1]);
+        assert_eq!(walk_ring(&mut links, 5), [2, 3, 4, 0, 1]);
     }
 
     #[test]
     fn learned_endpoints_are_limited_in_number_and_never_replace_given_or_confirmed_ones() {
         let mut links = links(1);
-        assert_eq!(links.learn(NodeId(4), "a0"), LearnResult::Known);
+        assert_eq!(links.learn_address(NodeId(4), "a0"), LearnResult::Known);
         assert!(
             links.redirect(NodeId(4)) == (links.current() != EndpointId(0)),
             "the client is at that endpoint already"
         );
-        links.confirm(EndpointId(0), Tag(1), NodeId(0));
-        assert_eq!(links.learn(NodeId(5), "a0"), LearnResult::Known);
+        links.confirm_handshake(EndpointId(0), Tag(1), NodeId(0));
+        assert_eq!(links.learn_address(NodeId(5), "a0"), LearnResult::Known);
         assert!(!links.redirect(NodeId(5)), "the member at this endpoint has identified itself");
         assert_eq!((links.take_reconnect_candidate(), links.take_reconnect_candidate()), (Some(EndpointId(0)), None));
         for node in 0..60 {
-            let learned = links.learn(NodeId(node), &format!("b{node}"));
+            let learned = links.learn_address(NodeId(node), &format!("b{node}"));
             let expected =
                 if node < 16 { LearnResult::New(EndpointId(1 + usize::from(node))) } else { LearnResult::TooMany };
             assert_eq!(learned, expected);
         }
-        assert_eq!(links.learn(NodeId(7), "c7"), LearnResult::New(EndpointId(8)), "n7 has moved");
-        assert_eq!(links.learn(NodeId(7), "c7"), LearnResult::Known);
+        assert_eq!(links.learn_address(NodeId(7), "c7"), LearnResult::New(EndpointId(8)), "n7 has moved");
+        assert_eq!(links.learn_address(NodeId(7), "c7"), LearnResult::Known);
         assert!(links.redirect(NodeId(7)));
         assert_eq!(links.current(), EndpointId(8));
     }
@@ -602,23 +603,23 @@ mod tests {
     #[test]
     fn the_endpoint_of_a_removed_member_is_seldom_visited_and_can_be_replaced() {
         let mut links = links(1);
-        (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
+        (0..16).for_each(|node| _ = links.learn_address(NodeId(node), &format!("b{node}")));
         links.record_listed_members(|node| node != NodeId(1));
-        assert_eq!(walk(&mut links, 2), [1, 2], "an unlisted member is visited until connecting fails");
+        assert_eq!(walk_ring(&mut links, 2), [1, 2], "an unlisted member is visited until connecting fails");
         links.record_disconnect(EndpointId(2));
-        assert_eq!(walk(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
-        assert_eq!(links.learn(NodeId(20), "b20"), LearnResult::New(EndpointId(2)));
-        assert_eq!(links.learn(NodeId(21), "b21"), LearnResult::TooMany);
+        assert_eq!(walk_ring(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
+        assert_eq!(links.learn_address(NodeId(20), "b20"), LearnResult::New(EndpointId(2)));
+        assert_eq!(links.learn_address(NodeId(21), "b21"), LearnResult::TooMany);
     }
 
     #[test]
     fn redirect_loop_does_not_starve_other_endpoints() {
         let mut links = links(4);
-        (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
+        (0..4).for_each(|position| links.confirm_handshake(EndpointId(position), Tag(1), NodeId(position as u8)));
         let mut visited = vec![];
         for _ in 0..3 {
             // n0 knows no leader, and every other node redirects to n0.
-            links.advance();
+            links.advance_in_ring();
             visited.push(links.current().0);
             links.redirect(NodeId(0));
         }

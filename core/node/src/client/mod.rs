@@ -114,7 +114,7 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
-use reach::Race;
+use reach::ConnectRace;
 use retry_budget::RetryBudget;
 use session::Session;
 use watches::Watches;
@@ -129,7 +129,7 @@ pub struct Client {
     options: ClientOptions,
     cluster: ClusterChoice,
     links: Links,
-    race: Option<Race>,
+    race: Option<ConnectRace>,
     operations: Operations,
     watches: Watches,
     session: Option<Session>,
@@ -226,7 +226,7 @@ impl Client {
             ClientInput::Disconnected { endpoint } => self.handle_disconnected(context, endpoint),
             ClientInput::Received { endpoint, response } => self.handle_response(context, endpoint, response),
             ClientInput::Watch { watch, payload, from } => self.watch(context, watch, payload, from),
-            ClientInput::Consumed { watch, bytes } => self.consumed(context, watch, bytes),
+            ClientInput::Consumed { watch, bytes } => self.record_consumed(context, watch, bytes),
             ClientInput::Unwatch { watch } => self.unwatch(context, watch),
             ClientInput::Receiving { endpoint } => self.handle_partial_response(context, endpoint),
             ClientInput::Wake => {}
@@ -235,13 +235,13 @@ impl Client {
         self.drop_silent_links(context);
         self.drop_links_to_wrong_members(context);
         self.fire_timers(context);
-        self.watches.wake(context.now);
+        self.watches.end_elapsed_backoffs(context.now);
         self.update_session(context);
         self.update_close(context);
         self.update_links(context);
         self.update_race(context);
         self.update_watches(context);
-        self.send_ready(context);
+        self.send_ready_operations(context);
         self.drop_unused_links(context);
     }
 
@@ -275,7 +275,7 @@ impl Client {
         });
         let link_due = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
         let link_due = Time::earlier(link_due, self.race_deadline());
-        let request_due = Time::earlier(self.operations.next_due(), self.watches.deadline());
+        let request_due = Time::earlier(self.operations.next_timer(), self.watches.deadline());
         Time::earlier(request_due, Time::earlier(session_due, link_due))
     }
 
@@ -295,7 +295,7 @@ impl Client {
     ) {
         self.has_refreshed_lease |= is_urgent;
         if let Err(reason) = self.check_submission(payload.len(), is_urgent) {
-            context.complete(operation, Outcome::NotDone { why: reason });
+            context.complete(operation, Outcome::NotDone { reason });
             return;
         }
         let tag = self.next_tag();

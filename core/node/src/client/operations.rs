@@ -116,9 +116,19 @@ pub(super) enum Inquiry {
 
 impl Attempt {
     /// The same attempt, but it times out `timeout` after `now`. The next inquiry is due after half of `timeout`.
-    pub fn extended(self, now: Time, timeout: Nanos) -> Self {
+    pub fn with_new_timeout(self, now: Time, timeout: Nanos) -> Self {
         Self { until: now + timeout, inquiry: Inquiry::Due(now + Nanos(timeout.0 / 2)), ..self }
     }
+}
+
+/// The values under which an operation is stored in the lists of [`Operations`].
+#[derive(Clone, Copy)]
+struct ListKeys {
+    phase: Phase,
+    /// The deadline, or the end of the phase if that comes first.
+    timer: Time,
+    /// False for an urgent write.
+    is_ordinary: bool,
 }
 
 impl Operation {
@@ -178,14 +188,14 @@ impl Operation {
 
     /// The values that determine the operation's position in the lists of `Operations`: its phase, its next timer, and
     /// whether it is ordinary (not urgent). The timer is the deadline or the end of the phase, whichever is earlier.
-    fn list_keys(&self) -> (Phase, Time, bool) {
+    fn list_keys(&self) -> ListKeys {
         let phase_end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
             Phase::Open(Attempt { inquiry: Inquiry::Due(inquire_at), .. }) => inquire_at,
             Phase::Open(attempt) => attempt.until,
         };
-        (self.phase, self.deadline().min(phase_end), !self.is_urgent())
+        ListKeys { phase: self.phase, timer: self.deadline().min(phase_end), is_ordinary: !self.is_urgent() }
     }
 
     /// Records that an attempt is sent. A quorum read is tried only once: its later attempts are leader reads.
@@ -331,7 +341,7 @@ impl Operations {
     }
 
     /// The first operation after `tag` that is ready to be sent.
-    pub fn ready_after(&self, tag: Tag) -> Option<Tag> {
+    pub fn next_ready_after(&self, tag: Tag) -> Option<Tag> {
         self.ready.first_above(tag)
     }
 
@@ -341,21 +351,26 @@ impl Operations {
     }
 
     /// The operations with an open attempt at this endpoint, the oldest first.
-    pub fn open_on(&self, endpoint: EndpointId) -> impl Iterator<Item = Tag> {
-        let is_at_endpoint = move |operation: &Operation| matches!(operation.phase, Phase::Open(attempt) if attempt.endpoint == endpoint);
+    pub fn open_attempts_at(&self, endpoint: EndpointId) -> impl Iterator<Item = Tag> {
+        let is_at_endpoint = move |operation: &Operation| {
+            matches!(
+                operation.phase,
+                Phase::Open(attempt) if attempt.endpoint == endpoint
+            )
+        };
         self.iter().filter(move |(_, operation)| is_at_endpoint(operation)).map(|(tag, _)| tag)
     }
 
     /// An operation whose timer has expired.
-    pub fn due(&self, now: Time) -> Option<Tag> {
+    pub fn find_expired_timer(&self, now: Time) -> Option<Tag> {
         self.timers.first().filter(|(time, _)| *time <= now).map(|(_, tag)| tag)
     }
 
-    pub fn next_due(&self) -> Option<Time> {
+    pub fn next_timer(&self) -> Option<Time> {
         self.timers.first().map(|(time, _)| time).filter(|time| *time < Time::NEVER)
     }
 
-    fn add_to_lists(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
+    fn add_to_lists(&mut self, tag: Tag, ListKeys { phase, timer, is_ordinary }: ListKeys) {
         match phase {
             Phase::Queued => self.queue.insert((is_ordinary, tag)),
             Phase::Ready => self.ready.insert(tag),
@@ -364,7 +379,7 @@ impl Operations {
         self.timers.insert((timer, tag));
     }
 
-    fn remove_from_lists(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
+    fn remove_from_lists(&mut self, tag: Tag, ListKeys { phase, timer, is_ordinary }: ListKeys) {
         match phase {
             Phase::Queued => self.queue.remove((is_ordinary, tag)),
             Phase::Ready => self.ready.remove(tag),

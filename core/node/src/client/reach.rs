@@ -22,11 +22,11 @@ const HANDSHAKE_FACTOR: u64 = 5;
 
 /// The wait for the connection to the current endpoint.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Race {
+pub(super) struct ConnectRace {
     endpoint: EndpointId,
     since: Time,
     /// How often the other endpoints were tried. The wait doubles each time.
-    rounds: u32,
+    other_endpoint_rounds: u32,
 }
 
 impl Client {
@@ -37,7 +37,7 @@ impl Client {
 
     /// When the client stops waiting for the current endpoint alone, and tries the others.
     pub(super) fn race_deadline(&self) -> Option<Time> {
-        let Race { endpoint, since, rounds } = self.race?;
+        let ConnectRace { endpoint, since, other_endpoint_rounds: rounds } = self.race?;
         let is_connected = matches!(self.links.state(endpoint), LinkState::Handshaking { .. });
         let factor = if is_connected { HANDSHAKE_FACTOR } else { 1 };
         Some(since + self.options.race_after.times(factor << rounds.min(32)))
@@ -52,16 +52,16 @@ impl Client {
             self.race = None;
             return;
         }
-        let new_race = Race { endpoint, since: context.now, rounds: 0 };
+        let new_race = ConnectRace { endpoint, since: context.now, other_endpoint_rounds: 0 };
         let race = *self.race.insert(self.race.filter(|race| race.endpoint == endpoint).unwrap_or(new_race));
         if self.race_deadline().is_some_and(|deadline| context.now < deadline) {
             return;
         }
-        if let Some(other) = self.links.find_alive(|other| !self.links.state(other).is_pending()) {
+        if let Some(other) = self.links.find_active_endpoint(|other| !self.links.state(other).is_pending()) {
             return self.move_to(context, other, false);
         }
-        self.race = Some(Race { rounds: race.rounds + 1, ..new_race });
-        for other in self.links.unconnected() {
+        self.race = Some(ConnectRace { other_endpoint_rounds: race.other_endpoint_rounds + 1, ..new_race });
+        for other in self.links.unconnected_endpoints() {
             self.connect(context, other);
         }
     }
@@ -72,7 +72,7 @@ impl Client {
         if source != self.links.current() {
             return;
         }
-        for endpoint in self.links.candidates_for(leader) {
+        for endpoint in self.links.endpoints_for_member(leader) {
             match self.links.state(endpoint) {
                 LinkState::Up { .. } => return self.move_to(context, endpoint, true),
                 LinkState::Down => self.connect(context, endpoint),

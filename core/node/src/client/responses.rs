@@ -42,7 +42,7 @@ impl Client {
                 let connection = self.next_tag();
                 self.links.begin_handshake(endpoint, connection, context.now);
                 let caller = Caller::ANONYMOUS.with_program(&self.options.program);
-                let request = ClientRequest::new(connection.0, Body::Members).by(caller);
+                let request = ClientRequest::new(connection.0, Body::Members).with_caller(caller);
                 context.out.push(ClientOutput::Send { endpoint, request });
             }
             LinkState::Down => {
@@ -57,7 +57,7 @@ impl Client {
         if self.links.state(endpoint) == LinkState::Down {
             context.ignore(IgnoredResponse::NotConnected);
         } else {
-            self.lose_link(context, endpoint);
+            self.handle_lost_connection(context, endpoint);
         }
     }
 
@@ -182,7 +182,7 @@ impl Client {
             return;
         }
         let attempt = match is_pending {
-            true => attempt.extended(context.now, self.links.timeout(endpoint)),
+            true => attempt.with_new_timeout(context.now, self.links.timeout(endpoint)),
             false => Attempt { inquiry: Inquiry::NotPending, ..attempt },
         };
         self.operations.set_phase(tag, Phase::Open(attempt));
@@ -206,7 +206,7 @@ impl Client {
             && self.cluster.chosen() == Some(id)
         {
             let is_new = self.links.state(endpoint).is_pending();
-            self.links.confirm(endpoint, connection, node);
+            self.links.confirm_handshake(endpoint, connection, node);
             self.links.detect_indirection(endpoint, node, &members);
             self.links.record_response(endpoint, context.now);
             self.links.take_members_request(endpoint);
@@ -222,7 +222,7 @@ impl Client {
             context.emit_event(ClientEvent::OtherCluster { endpoint, cluster: id });
         }
         context.out.push(ClientOutput::Disconnect { endpoint });
-        self.lose_link(context, endpoint);
+        self.handle_lost_connection(context, endpoint);
         if self.cluster.has_unqueried_endpoints() {
             // The endpoint has responded, so the client need not back off before it queries the next endpoint.
             self.links.connect_not_before(context.now);
@@ -238,7 +238,7 @@ impl Client {
                 context.ignore(IgnoredResponse::BadAddress);
                 continue;
             }
-            match self.links.learn(node, &address) {
+            match self.links.learn_address(node, &address) {
                 LearnResult::New(endpoint) => context.out.push(ClientOutput::Learned { endpoint, address }),
                 LearnResult::Known => {}
                 LearnResult::TooMany => context.ignore(IgnoredResponse::BadAddress),
@@ -396,7 +396,7 @@ impl Client {
                 self.reject(context, tag, rejection.clone());
                 self.give_up_session(context, false);
                 if !is_proxied {
-                    self.reject_queued(context, &rejection);
+                    self.reject_queued_writes(context, &rejection);
                 }
             }
             Rejection::Invalid(_)
@@ -412,10 +412,10 @@ impl Client {
             Rejection::Denied(_) if self.session.is_some() => self.give_up_session(context, false),
             Rejection::Denied(_) => {
                 self.end_session_request();
-                self.reject_queued(context, &rejection);
+                self.reject_queued_writes(context, &rejection);
             }
             Rejection::Stale if is_write => {
-                self.complete(context, tag, Outcome::Unknown { why: WhyUnknown::Refused(rejection) });
+                self.complete(context, tag, Outcome::Unknown { reason: WhyUnknown::Refused(rejection) });
             }
             _ => self.retry_rejected_operation(context, endpoint, tag, rejection),
         }
@@ -425,14 +425,14 @@ impl Client {
     /// request is invalid on every node, this node does not serve that kind of read, or the store is full.
     fn reject(&mut self, context: &mut StepContext, tag: Tag, rejection: Rejection) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
-            true => Outcome::Unknown { why: WhyUnknown::Refused(rejection) },
-            false => Outcome::NotDone { why: WhyNotDone::Refused(rejection) },
+            true => Outcome::Unknown { reason: WhyUnknown::Refused(rejection) },
+            false => Outcome::NotDone { reason: WhyNotDone::Refused(rejection) },
         };
         self.complete(context, tag, outcome);
     }
 
     /// Rejects the writes that wait for a session, because the client is not allowed to open one.
-    fn reject_queued(&mut self, context: &mut StepContext, rejection: &Rejection) {
+    fn reject_queued_writes(&mut self, context: &mut StepContext, rejection: &Rejection) {
         while let Some(tag) = self.operations.first_queued() {
             self.reject(context, tag, rejection.clone());
         }
@@ -514,7 +514,7 @@ impl Client {
         }
         let redirected = leader.is_some_and(|leader| self.links.redirect(leader));
         if !redirected {
-            self.links.advance();
+            self.links.advance_in_ring();
         }
         if self.links.current() != endpoint {
             context.emit_event(ClientEvent::Moved { to: self.links.current(), redirected });
@@ -522,16 +522,16 @@ impl Client {
     }
 
     /// Handles a lost connection: every open attempt on it is lost.
-    pub(super) fn lose_link(&mut self, context: &mut StepContext, endpoint: EndpointId) {
+    pub(super) fn handle_lost_connection(&mut self, context: &mut StepContext, endpoint: EndpointId) {
         self.links.record_disconnect(endpoint);
         self.cluster.record_silence(self.links.address(endpoint));
-        self.watches.lose_link(endpoint);
-        let open_operations: Vec<Tag> = self.operations.open_on(endpoint).collect();
+        self.watches.handle_lost_connection(endpoint);
+        let open_operations: Vec<Tag> = self.operations.open_attempts_at(endpoint).collect();
         for tag in open_operations {
             self.lose_attempt(context, tag);
         }
         if self.links.current() == endpoint {
-            let failures = self.links.count_failure();
+            let failures = self.links.count_connection_failure();
             let wait = self.backoff(failures);
             self.links.connect_not_before(context.now + wait);
             self.switch_endpoint(context, endpoint, None);
@@ -570,7 +570,7 @@ impl Client {
         for tag in session.into_in_flight() {
             let operation = self.operations.get_mut(tag);
             if operation.may_have_executed() {
-                self.complete(context, tag, Outcome::Unknown { why: WhyUnknown::Expired });
+                self.complete(context, tag, Outcome::Unknown { reason: WhyUnknown::Expired });
             } else if let OperationKind::Write { sequence, .. } = &mut operation.kind {
                 *sequence = None;
                 self.operations.set_phase(tag, Phase::Queued);
@@ -588,7 +588,7 @@ impl Client {
     }
 
     pub(super) fn fire_timers(&mut self, context: &mut StepContext) {
-        while let Some(tag) = self.operations.due(context.now) {
+        while let Some(tag) = self.operations.find_expired_timer(context.now) {
             let operation = self.operations.get_mut(tag);
             if operation.deadline() <= context.now {
                 self.handle_deadline(context, tag);
@@ -596,12 +596,12 @@ impl Client {
             }
             match operation.phase() {
                 Phase::Open(attempt) => match attempt.inquiry {
-                    Inquiry::Due(_) => self.inquire(context, tag, attempt),
+                    Inquiry::Due(_) => self.send_inquiry(context, tag, attempt),
                     // Other responses still arrive on the connection, so the node is alive. The inquiry is queued
                     // behind other data, or was lost.
                     Inquiry::Sent => {
                         let until = context.now + self.links.timeout(attempt.endpoint);
-                        self.inquire(context, tag, Attempt { until, ..attempt });
+                        self.send_inquiry(context, tag, Attempt { until, ..attempt });
                     }
                     Inquiry::NotPending => self.handle_timeout(context, tag, attempt),
                 },
@@ -635,11 +635,11 @@ impl Client {
 
     /// Closes each connection that has waited for a response for longer than its timeout.
     pub(super) fn drop_silent_links(&mut self, context: &mut StepContext) {
-        while let Some(endpoint) = self.links.find_silent(context.now) {
+        while let Some(endpoint) = self.links.find_silent_connection(context.now) {
             context.emit_event(ClientEvent::TimedOut { endpoint });
             self.links.grow_timeout(endpoint);
             context.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(context, endpoint);
+            self.handle_lost_connection(context, endpoint);
         }
     }
 
@@ -650,7 +650,7 @@ impl Client {
     pub(super) fn drop_links_to_wrong_members(&mut self, context: &mut StepContext) {
         while let Some(endpoint) = self.links.take_reconnect_candidate() {
             context.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(context, endpoint);
+            self.handle_lost_connection(context, endpoint);
         }
     }
 
@@ -667,11 +667,11 @@ impl Client {
             self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).rejection.clone());
         let operation = self.operations.get_mut(tag);
         let outcome = if operation.may_have_executed() {
-            Outcome::Unknown { why: WhyUnknown::Deadline }
+            Outcome::Unknown { reason: WhyUnknown::Deadline }
         } else {
             let last = operation.rejection.take().or(registration_rejection);
             let other_cluster = if last.is_none() { self.cluster.explain_failure() } else { None };
-            Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
+            Outcome::NotDone { reason: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };
         self.complete(context, tag, outcome);
     }

@@ -23,7 +23,7 @@ impl Client {
             self.give_up_session(context, false);
         }
         if self.session.is_none() && self.operations.first_queued().is_some() {
-            self.take_offer(context);
+            self.use_offered_session(context);
         }
         let wanted_request = self.wanted_session_request(context.now);
         if self.session_request.map(|(_, request)| request) == wanted_request {
@@ -43,7 +43,7 @@ impl Client {
 
     /// Starts to use the offered session, if there is one. An old offer is dropped, because the cluster may no longer
     /// accept it.
-    fn take_offer(&mut self, context: &mut StepContext) {
+    fn use_offered_session(&mut self, context: &mut StepContext) {
         if let Some((offer, received_at)) = self.offer.take()
             && context.now.since(received_at) < self.options.try_timeout
         {
@@ -103,7 +103,7 @@ impl Client {
         if matches!(self.close_stage, CloseStage::Closing(_)) && self.operations.is_empty() {
             self.close_stage = CloseStage::Closed;
             self.session = None;
-            while let Some(endpoint) = self.links.find_alive(|_| true) {
+            while let Some(endpoint) = self.links.find_active_endpoint(|_| true) {
                 self.links.set_state(endpoint, LinkState::Down);
                 context.out.push(ClientOutput::Disconnect { endpoint });
             }
@@ -114,10 +114,10 @@ impl Client {
     /// Abandons a connection attempt that takes too long. Connects to the current endpoint if an operation or a watch
     /// needs a connection.
     pub(super) fn update_links(&mut self, context: &mut StepContext) {
-        while let Some(endpoint) = self.links.find_overdue(context.now) {
+        while let Some(endpoint) = self.links.find_overdue_connect(context.now) {
             self.links.grow_timeout(endpoint);
             context.out.push(ClientOutput::Disconnect { endpoint });
-            self.lose_link(context, endpoint);
+            self.handle_lost_connection(context, endpoint);
         }
         let endpoint = self.links.current();
         if (!self.operations.is_empty() || self.watches.needs_connection()) && self.links.may_connect(context.now) {
@@ -125,16 +125,16 @@ impl Client {
         }
     }
 
-    pub(super) fn send_ready(&mut self, context: &mut StepContext) {
+    pub(super) fn send_ready_operations(&mut self, context: &mut StepContext) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
         // The values of `until` and `inquiry` are placeholders, which `extended` replaces.
         let attempt =
             Attempt { endpoint, connection, sent_at: context.now, until: context.now, inquiry: Inquiry::Sent };
-        let attempt = attempt.extended(context.now, self.links.timeout(endpoint));
+        let attempt = attempt.with_new_timeout(context.now, self.links.timeout(endpoint));
         let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(context.now));
         let mut last_visited = Tag(0);
-        while let Some(tag) = self.operations.ready_after(last_visited) {
+        while let Some(tag) = self.operations.next_ready_after(last_visited) {
             last_visited = tag;
             // Send the operation if the session is usable, if the operation is not a write, or if the write's outcome
             // is already unknown (it has a "lost" attempt). Any other write is known not to have been executed, and is
@@ -151,7 +151,7 @@ impl Client {
             && is_session_usable
             && session.has_capacity(in_flight_max)
         {
-            let assigned = session.assign(tag, is_urgent);
+            let assigned = session.assign_sequence(tag, is_urgent);
             if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
                 *sequence = Some(assigned);
             }
@@ -185,12 +185,12 @@ impl Client {
         if self.session_request == Some((tag, SessionRequest::Close)) {
             // The client does not wait for `Close` to be committed. It is enough that the member has queued the
             // request, so ask for that at once. If the request is lost after all, the session expires.
-            self.inquire(context, tag, attempt);
+            self.send_inquiry(context, tag, attempt);
         }
     }
 
     /// Asks the node whether it is still working on an attempt, instead of sending the request again.
-    pub(super) fn inquire(&mut self, context: &mut StepContext, tag: Tag, attempt: Attempt) {
+    pub(super) fn send_inquiry(&mut self, context: &mut StepContext, tag: Tag, attempt: Attempt) {
         let request = match (&self.operations.get_mut(tag).kind, &self.session) {
             (OperationKind::Write { sequence: Some(sequence), .. }, Some(session)) => {
                 RequestKey::Write(session.id(), *sequence)
@@ -208,8 +208,9 @@ impl Client {
     /// Closes connections on which no response is expected, except the current one and those that may replace it.
     pub(super) fn drop_unused_links(&mut self, context: &mut StepContext) {
         let current = self.links.current();
-        let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);
-        while let Some(endpoint) = self.links.find_alive(|endpoint| {
+        let is_used =
+            |endpoint| self.operations.open_attempts_at(endpoint).next().is_some() || self.watches.uses_link(endpoint);
+        while let Some(endpoint) = self.links.find_active_endpoint(|endpoint| {
             endpoint != current && !self.links.may_become_current(endpoint) && !is_used(endpoint)
         }) {
             self.links.set_state(endpoint, LinkState::Down);

@@ -27,7 +27,7 @@ pub(super) struct Session {
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
     /// One bit for each slot of `in_flight`, set for an urgent write.
-    urgent: u64,
+    urgent_slots: u64,
 }
 
 impl Session {
@@ -46,7 +46,7 @@ impl Session {
             is_tentative: id.is_offered(),
             acked: Sequence(0),
             in_flight: VecDeque::new(),
-            urgent: 0,
+            urgent_slots: 0,
         }
     }
 
@@ -70,13 +70,13 @@ impl Session {
 
     /// How many of the sequence numbers above `acked` went to urgent writes.
     pub fn urgent_count(&self) -> usize {
-        self.urgent.count_ones() as usize
+        self.urgent_slots.count_ones() as usize
     }
 
     /// Assigns the next sequence number.
-    pub fn assign(&mut self, tag: Tag, is_urgent: bool) -> Sequence {
+    pub fn assign_sequence(&mut self, tag: Tag, is_urgent: bool) -> Sequence {
         assert!(self.has_capacity(IN_FLIGHT_LIMIT), "the caller has checked `has_capacity`");
-        self.urgent |= u64::from(is_urgent) << self.in_flight.len();
+        self.urgent_slots |= u64::from(is_urgent) << self.in_flight.len();
         self.in_flight.push_back(Some(tag));
         Sequence(self.acked.0 + self.in_flight.len() as u64)
     }
@@ -87,7 +87,7 @@ impl Session {
         assert!(pending_operation.is_some(), "a sequence is finished once");
         while let Some(None) = self.in_flight.front() {
             self.in_flight.pop_front();
-            self.urgent >>= 1;
+            self.urgent_slots >>= 1;
             self.acked.0 += 1;
         }
     }
@@ -161,7 +161,7 @@ mod tests {
     fn acked_advances_only_over_consecutive_finished_sequences() {
         let mut session = session();
         for tag in 1..=64 {
-            session.assign(Tag(tag), false);
+            session.assign_sequence(Tag(tag), false);
         }
         assert!(!session.has_capacity(64));
         for finished in 2..=64 {
@@ -170,7 +170,7 @@ mod tests {
         }
         session.finish(Sequence(1));
         assert_eq!((session.acked(), session.is_idle()), (Sequence(64), true));
-        assert_eq!(session.assign(Tag(65), false), Sequence(65));
+        assert_eq!(session.assign_sequence(Tag(65), false), Sequence(65));
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
             let mut digits = order;
             let mut pending = (1..=5).collect::<Vec<u64>>();
             for tag in 1..=5 {
-                session.assign(Tag(tag), false);
+                session.assign_sequence(Tag(tag), false);
             }
             while !pending.is_empty() {
                 let choice = digits % pending.len() as u64;

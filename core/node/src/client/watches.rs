@@ -102,7 +102,7 @@ impl Watches {
     }
 
     /// Marks watches as ready once their backoff is over.
-    pub fn wake(&mut self, now: Time) {
+    pub fn end_elapsed_backoffs(&mut self, now: Time) {
         while let Some((time, id)) = self.waiting.first().copied()
             && time <= now
         {
@@ -138,7 +138,7 @@ impl Watches {
     }
 
     /// Handles a lost connection: its watches are opened again elsewhere.
-    pub fn lose_link(&mut self, endpoint: EndpointId) {
+    pub fn handle_lost_connection(&mut self, endpoint: EndpointId) {
         let lost_tags: Vec<Tag> =
             self.opened.iter().filter(|(_, opened)| opened.endpoint == endpoint).map(|(tag, _)| *tag).collect();
         for tag in lost_tags {
@@ -152,7 +152,7 @@ impl Watches {
 impl Client {
     pub(super) fn watch(&mut self, context: &mut StepContext, id: WatchId, payload: Bytes, from: Revision) {
         if self.close_stage != CloseStage::Open {
-            context.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
+            context.out.push(ClientOutput::WatchEnded { watch: id, reason: WatchEnd::Closed });
             return;
         }
         let watch = Watch {
@@ -178,7 +178,7 @@ impl Client {
 
     /// Records that the application has consumed events. Returns their credit to the member once it adds up to half of
     /// `watch_credit`.
-    pub(super) fn consumed(&mut self, context: &mut StepContext, id: WatchId, bytes: usize) {
+    pub(super) fn record_consumed(&mut self, context: &mut StepContext, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unconsumed_bytes);
         watch.unconsumed_bytes -= bytes;
@@ -218,12 +218,12 @@ impl Client {
         }
         if context.now >= self.watches.ping_at && !self.watches.opened.is_empty() {
             self.watches.ping_at = context.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
-            self.ping(context);
+            self.ping_watch_servers(context);
         }
     }
 
     /// Asks each member that serves watches for the progress of one of them. The watches take turns.
-    fn ping(&mut self, context: &mut StepContext) {
+    fn ping_watch_servers(&mut self, context: &mut StepContext) {
         let last_pinged = self.watches.last_pinged;
         let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));
         let mut targets = BTreeMap::new();
@@ -287,7 +287,7 @@ impl Client {
             self.unwatch(context, id);
             let reason =
                 WatchEnd::Rejected(Rejection::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
-            return context.out.push(ClientOutput::WatchEnded { watch: id, why: reason });
+            return context.out.push(ClientOutput::WatchEnded { watch: id, reason });
         }
         watch.partial_revision.extend_from_slice(fragment);
         let endpoint = self.watches.opened[&tag].endpoint;
@@ -340,7 +340,7 @@ impl Client {
             | Rejection::TooManyWatches { .. } => {
                 self.watches.remove(id);
                 let reason = WatchEnd::Rejected(rejection.clone());
-                context.out.push(ClientOutput::WatchEnded { watch: id, why: reason });
+                context.out.push(ClientOutput::WatchEnded { watch: id, reason });
             }
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
@@ -360,7 +360,7 @@ impl Client {
         let ids: Vec<WatchId> = self.watches.watches.keys().copied().collect();
         for watch in ids {
             self.unwatch(context, watch);
-            context.out.push(ClientOutput::WatchEnded { watch, why: WatchEnd::Closed });
+            context.out.push(ClientOutput::WatchEnded { watch, reason: WatchEnd::Closed });
         }
     }
 }

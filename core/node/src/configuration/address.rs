@@ -44,7 +44,7 @@ impl Addresses {
 
     /// The values that a member publishes itself: the name and the client URLs. As in etcd, a member sets them at each
     /// start, and an operator cannot change them.
-    pub(crate) fn published(&self) -> Addresses {
+    pub(crate) fn self_published_values(&self) -> Addresses {
         Addresses { name: self.name.clone(), client_urls: self.client_urls.clone(), ..Addresses::default() }
     }
 

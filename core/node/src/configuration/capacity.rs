@@ -25,9 +25,9 @@ const HEADROOM_BYTES_MIN: u64 = 2 << 20;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
 
-/// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_disk).
+/// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_to_disk_space).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(from = "Encoded", into = "Encoded")]
+#[serde(from = "EncodedCapacity", into = "EncodedCapacity")]
 pub struct Capacity {
     /// Above this [size](crate::service::Costs::size), the service rejects writes that would grow the state.
     pub quota_bytes: u64,
@@ -101,9 +101,9 @@ impl Capacity {
 /// The stored form of a [`Capacity`]: four varints. `quota_setting` (inverted) and `is_left_out` are stored in the
 /// upper halves of the first and the third number, which are zero by default. So logs and snapshots from before those
 /// fields existed keep their meaning and their hashes.
-type Encoded = (u128, u64, u64, u32);
+type EncodedCapacity = (u128, u64, u64, u32);
 
-impl From<Capacity> for Encoded {
+impl From<Capacity> for EncodedCapacity {
     fn from(capacity: Capacity) -> Self {
         let quotas = u128::from(!capacity.quota_setting) << 64 | u128::from(capacity.quota_bytes);
         (
@@ -115,8 +115,8 @@ impl From<Capacity> for Encoded {
     }
 }
 
-impl From<Encoded> for Capacity {
-    fn from((quotas, service_bytes, sessions, reply_bytes): Encoded) -> Self {
+impl From<EncodedCapacity> for Capacity {
+    fn from((quotas, service_bytes, sessions, reply_bytes): EncodedCapacity) -> Self {
         let quota_setting = !(quotas >> 64) as u64;
         let quota_bytes = quotas as u64;
         let is_left_out = sessions >> 32 != 0;

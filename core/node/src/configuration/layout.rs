@@ -27,7 +27,7 @@ pub struct Layout {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Progress {
     /// They contain a quorum of each phase.
-    GoesOn,
+    Continues,
     /// They contain a phase 2 quorum but no phase 1 quorum, so they make progress only as long as the current leader
     /// works.
     UntilElection,
@@ -48,9 +48,9 @@ pub struct LossImpact {
 pub struct Survival {
     /// A smallest set of members whose loss keeps the cluster from making progress, at least after an election. Of such
     /// sets, this is the one with the worst [`LossImpact`].
-    pub stopping: NodeSet,
+    pub smallest_outage_set: NodeSet,
     /// A smallest set of members whose loss can lose acknowledged writes.
-    pub losing: NodeSet,
+    pub smallest_data_loss_set: NodeSet,
     /// The consequences of the loss of each zone. A zone that contains all members is left out.
     pub zones: BTreeMap<String, LossImpact>,
 }
@@ -65,14 +65,14 @@ pub struct Delays {
 
 impl LossImpact {
     pub fn stays_available(self) -> bool {
-        self.progress == Progress::GoesOn
+        self.progress == Progress::Continues
     }
 }
 
 impl fmt::Display for LossImpact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match (self.progress, self.loses_writes) {
-            (Progress::GoesOn, _) => "goes on",
+            (Progress::Continues, _) => "goes on",
             (Progress::UntilElection, false) => "stops once it needs a new leader, without loss",
             (Progress::UntilElection, true) => "stops once it needs a new leader; a takeover loses the last writes",
             (Progress::Stops, false) => "stops without loss",
@@ -83,8 +83,8 @@ impl fmt::Display for LossImpact {
 
 impl Survival {
     /// The number of member failures that the cluster tolerates, whichever members fail.
-    pub fn failures(&self) -> usize {
-        self.stopping.len().saturating_sub(1)
+    pub fn tolerated_failures(&self) -> usize {
+        self.smallest_outage_set.len().saturating_sub(1)
     }
 
     /// The zones for whose loss `predicate` is true.
@@ -117,17 +117,17 @@ impl Layout {
     }
 
     /// The members with the most preferred role. One of them is the leader as long as there are no failures.
-    pub fn leaders(&self) -> NodeSet {
-        let best = self.members().iter().map(|id| self.configuration.role(id)).min();
-        self.members().iter().filter(|id| Some(self.configuration.role(*id)) == best).collect()
+    pub fn preferred_leaders(&self) -> NodeSet {
+        let best_role = self.members().iter().map(|id| self.configuration.role(id)).min();
+        self.members().iter().filter(|id| Some(self.configuration.role(*id)) == best_role).collect()
     }
 
     /// The worst possible consequences of losing the members in `lost`.
-    pub fn impact(&self, lost: NodeSet) -> LossImpact {
+    pub fn impact_of_losing(&self, lost: NodeSet) -> LossImpact {
         let quorums = self.configuration.quorums();
         let rest = self.members().difference(lost);
         let progress = match (quorums.has_phase2_quorum(rest), quorums.has_phase1_quorum(rest)) {
-            (true, true) => Progress::GoesOn,
+            (true, true) => Progress::Continues,
             (true, false) => Progress::UntilElection,
             (false, _) => Progress::Stops,
         };
@@ -137,13 +137,13 @@ impl Layout {
     /// Which further losses the cluster survives if the members in `down` are lost already. This tries every subset of
     /// the other members.
     pub fn survival(&self, down: NodeSet) -> Survival {
-        let working = self.members().difference(down);
-        let mut stopping = working;
-        let mut losing = working;
-        let rank = |lost: NodeSet| (lost.len(), Reverse(self.impact(lost.union(down))));
-        for lost in working.subsets().collect::<Vec<_>>().into_iter().rev() {
+        let remaining = self.members().difference(down);
+        let mut stopping = remaining;
+        let mut losing = remaining;
+        let rank = |lost: NodeSet| (lost.len(), Reverse(self.impact_of_losing(lost.union(down))));
+        for lost in remaining.subsets().collect::<Vec<_>>().into_iter().rev() {
             if lost.len() <= stopping.len().max(losing.len()) {
-                let impact = self.impact(lost.union(down));
+                let impact = self.impact_of_losing(lost.union(down));
                 if !impact.stays_available() && rank(lost) <= rank(stopping) {
                     stopping = lost;
                 }
@@ -153,8 +153,8 @@ impl Layout {
             }
         }
         let zones = self.zones.iter().filter(|(_, members)| **members != self.members());
-        let zones = zones.map(|(zone, members)| (zone.clone(), self.impact(members.union(down)))).collect();
-        Survival { stopping, losing, zones }
+        let zones = zones.map(|(zone, members)| (zone.clone(), self.impact_of_losing(members.union(down)))).collect();
+        Survival { smallest_outage_set: stopping, smallest_data_loss_set: losing, zones }
     }
 
     /// Describes how this layout is less fault-tolerant than `earlier`, or returns `None` if it is not. Only the
@@ -165,9 +165,9 @@ impl Layout {
         let new = self.survival(NodeSet::EMPTY);
         let stopping = [&old, &new].map(|survival| survival.zones_where(|impact| !impact.stays_available()));
         let losing = [&old, &new].map(|survival| survival.zones_where(|impact| impact.loses_writes));
-        if new.failures() < old.failures() {
-            let new_failures = new.failures();
-            let old_failures = old.failures();
+        if new.tolerated_failures() < old.tolerated_failures() {
+            let new_failures = new.tolerated_failures();
+            let old_failures = old.tolerated_failures();
             Some(match new_failures {
                 0 => format!("the cluster would survive no failure of a member, instead of {old_failures}"),
                 _ => format!(
@@ -176,13 +176,13 @@ impl Layout {
             })
         } else if stopping[1].len() > stopping[0].len() {
             Some(format!("the loss of {} would stop the cluster", stopping[1].join(" or ")))
-        } else if new.failures() > old.failures() || stopping[1].len() < stopping[0].len() {
+        } else if new.tolerated_failures() > old.tolerated_failures() || stopping[1].len() < stopping[0].len() {
             None
         } else if losing[1].len() > losing[0].len() {
             Some(format!("the loss of {} would lose the last writes", losing[1].join(" or ")))
         } else {
-            (new.losing.len() < old.losing.len())
-                .then(|| format!("the loss of {} would lose the last writes", new.losing))
+            (new.smallest_data_loss_set.len() < old.smallest_data_loss_set.len())
+                .then(|| format!("the loss of {} would lose the last writes", new.smallest_data_loss_set))
         }
     }
 
@@ -235,7 +235,7 @@ mod tests {
         let survives = |set: &NodeSet| set.iter().all(|id| !lost.contains(id));
         let can_elect = layout.members().subsets().filter(survives).any(|set| quorums.has_phase1_quorum(set));
         let progress = match phase2.iter().any(survives) {
-            true if can_elect => Progress::GoesOn,
+            true if can_elect => Progress::Continues,
             true => Progress::UntilElection,
             false => Progress::Stops,
         };
@@ -247,14 +247,18 @@ mod tests {
         for layout in layouts() {
             for down in layout.members().subsets() {
                 let survival = layout.survival(down);
-                let working = layout.members().difference(down);
+                let remaining = layout.members().difference(down);
                 let impact = |lost: NodeSet| brute_force_impact(&layout, lost.union(down));
-                let stops = || working.subsets().filter(|lost| !impact(*lost).stays_available());
-                assert_eq!(stops().map(NodeSet::len).min(), Some(survival.stopping.len()));
-                let worst = stops().filter(|lost| lost.len() == survival.stopping.len()).map(impact).max();
-                assert_eq!(worst, Some(layout.impact(survival.stopping.union(down))));
-                let fewest = working.subsets().filter(|lost| impact(*lost).loses_writes).map(NodeSet::len).min();
-                assert!(fewest == Some(survival.losing.len()) && impact(survival.losing).loses_writes);
+                let outage_sets = || remaining.subsets().filter(|lost| !impact(*lost).stays_available());
+                assert_eq!(outage_sets().map(NodeSet::len).min(), Some(survival.smallest_outage_set.len()));
+                let worst =
+                    outage_sets().filter(|lost| lost.len() == survival.smallest_outage_set.len()).map(impact).max();
+                assert_eq!(worst, Some(layout.impact_of_losing(survival.smallest_outage_set.union(down))));
+                let fewest = remaining.subsets().filter(|lost| impact(*lost).loses_writes).map(NodeSet::len).min();
+                assert!(
+                    fewest == Some(survival.smallest_data_loss_set.len())
+                        && impact(survival.smallest_data_loss_set).loses_writes
+                );
                 assert!(layout.zones.iter().all(|(zone, members)| survival.zones[zone] == impact(*members)));
             }
         }

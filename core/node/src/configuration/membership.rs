@@ -256,11 +256,11 @@ impl Membership {
     pub fn shows(&self, change: &Change) -> bool {
         let addresses = self.as_change().addresses;
         let mut pairs = change.addresses.iter().zip(addresses);
-        let has_addresses = pairs.all(|(wanted, shown)| shown.published().or(wanted).or(&shown) == shown);
+        let has_addresses = pairs.all(|(wanted, shown)| shown.self_published_values().or(wanted).or(&shown) == shown);
         self.has_settings_and_disks_of(change)
             && has_addresses
             && self.level >= change.level
-            && change.agrees_with(&self.reservations)
+            && change.is_reflected_in(&self.reservations)
     }
 
     /// The role and the zone of a member, a reservation or a learner.
@@ -395,7 +395,7 @@ mod tests {
     use super::*;
     use alloc::{format, string::ToString, vec};
 
-    fn disk(directory_id: u8, host: u8) -> MembershipEntry {
+    fn membership_entry(directory_id: u8, host: u8) -> MembershipEntry {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
         MembershipEntry { nonce: DataDirectoryId(directory_id.into()), addresses, silent: None, commit_index: None }
     }
@@ -412,8 +412,13 @@ mod tests {
             in_force: InForce { epoch: Epoch(3), first: Index(5), draft: spec.clone() },
             level: 1,
             versions: None,
-            voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
-            learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
+            voters: (0..3).map(|id| (NodeId(id), membership_entry(id, id))).collect(),
+            learners: [
+                (NodeId(1), membership_entry(11, 1)),
+                (NodeId(2), membership_entry(12, 7)),
+                (NodeId(4), membership_entry(14, 4)),
+            ]
+            .into(),
             reservations: BTreeMap::new(),
             bootstrapped: None,
             genesis: spec,
@@ -477,8 +482,8 @@ mod tests {
     fn only_a_named_member_may_repeat_a_client_address() {
         for name in [None, Some("b".to_string())] {
             let mut membership = membership("majority");
-            let addresses = Addresses { name: name.clone(), ..disk(0, 0).addresses };
-            membership.learners.insert(NodeId(4), MembershipEntry { addresses, ..disk(14, 4) });
+            let addresses = Addresses { name: name.clone(), ..membership_entry(0, 0).addresses };
+            membership.learners.insert(NodeId(4), MembershipEntry { addresses, ..membership_entry(14, 4) });
             assert_eq!(membership.edited(&Edit { add: only(4), ..Edit::default() }).is_ok(), name.is_some());
         }
     }
@@ -488,7 +493,7 @@ mod tests {
         let error = |quorum, edit| membership(quorum).edited(&edit).unwrap_err().to_string();
         assert!(error("majority", Edit { add: only(5), ..Edit::default() }).contains("ios serve --id 5"));
         assert!(error("majority", Edit { replace: only(4), ..Edit::default() }).contains("n4 is not a member"));
-        let moves = [(NodeId(0), disk(0, 2).addresses)].into();
+        let moves = [(NodeId(0), membership_entry(0, 2).addresses)].into();
         assert!(error("majority", Edit { moves, ..Edit::default() }).contains("n0 and n2 would both have"));
         assert!(error("grid:1x3", Edit { add: only(4), ..Edit::default() }).contains("add --quorum"));
         assert!(error("fixed:3", Edit { remove: only(2), ..Edit::default() }).contains("impossible"));

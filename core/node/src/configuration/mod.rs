@@ -111,7 +111,7 @@ impl FromStr for Lease {
 /// A valid configuration with its quorum system.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Configuration {
-    draft: ConfigurationSpec,
+    spec: ConfigurationSpec,
     system: QuorumSystem,
 }
 
@@ -241,7 +241,7 @@ impl Configuration {
         let members: NodeSet = spec.members.iter().copied().collect();
         let system = QuorumSystem::with_readers(&spec.quorum, members, members.difference(spec.voters()))
             .map_err(ConfigurationError::Quorum)?;
-        Ok(Self { draft: spec, system })
+        Ok(Self { spec, system })
     }
 
     /// The same configuration with quorums that need not intersect. **Such a cluster loses writes.** The simulator
@@ -249,7 +249,7 @@ impl Configuration {
     pub fn with_unsafe_quorums(self, quorum: QuorumSpec) -> Result<Self, ConfigurationError> {
         let system = QuorumSystem::unchecked(&quorum, self.system.members(), self.system.readers())
             .map_err(ConfigurationError::Quorum)?;
-        Ok(Self { draft: ConfigurationSpec { quorum, ..self.draft }, system })
+        Ok(Self { spec: ConfigurationSpec { quorum, ..self.spec }, system })
     }
 
     /// The configuration that results from applying `change` to this one.
@@ -288,7 +288,7 @@ impl Configuration {
         let keeps_disks = disks.is_empty() && changed.members() == self.members();
         if !keeps_disks && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
             Err(ConfigurationError::Disks)
-        } else if changed.draft.application != self.draft.application {
+        } else if changed.spec.application != self.spec.application {
             Err(ConfigurationError::OtherApplication)
         } else if changed.session_ttl() < self.session_ttl() {
             Err(ConfigurationError::ShorterTtl(self.session_ttl()))
@@ -299,17 +299,17 @@ impl Configuration {
 
     /// The settings, with the members in ascending order.
     pub fn spec(&self) -> &ConfigurationSpec {
-        &self.draft
+        &self.spec
     }
 
     /// The members' ids in ascending order.
     pub fn members(&self) -> &[NodeId] {
-        &self.draft.members
+        &self.spec.members
     }
 
     /// The role of a member. It is `Voter` for any other id.
     pub fn role(&self, id: NodeId) -> ConfiguredRole {
-        self.draft.role(id)
+        self.spec.role(id)
     }
 
     pub fn quorums(&self) -> &QuorumSystem {
@@ -318,22 +318,22 @@ impl Configuration {
 
     /// The window W: how many indexes may be in progress.
     pub fn window(&self) -> u64 {
-        self.draft.window
+        self.spec.window
     }
 
     /// The settings of leader leases, if they are on.
     pub fn lease(&self) -> Option<Lease> {
-        self.draft.lease
+        self.spec.lease
     }
 
     /// How much log time may pass without a request before a session expires.
     pub fn session_ttl(&self) -> Nanos {
-        self.draft.session_ttl
+        self.spec.session_ttl
     }
 
     /// The size in bytes above which the store's history is compacted.
     pub fn history_bytes(&self) -> u64 {
-        self.draft.history_bytes
+        self.spec.history_bytes
     }
 
     /// A hash of the configuration. Members reject each other's links if the hashes of their initial configurations
@@ -355,7 +355,7 @@ impl Configuration {
 
     /// The bytes that [`Configuration::genesis_hash`] covers.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.draft).expect("a configuration encodes")
+        postcard::to_allocvec(&self.spec).expect("a configuration encodes")
     }
 
     /// The inverse of [`Configuration::encode`]. `None` for bytes that are not a valid configuration.
@@ -409,7 +409,7 @@ impl Change {
     }
 
     /// Whether `reservations` contains every reservation that this change creates, and none that it cancels.
-    pub(crate) fn agrees_with(&self, reservations: &BTreeMap<NodeId, Reservation>) -> bool {
+    pub(crate) fn is_reflected_in(&self, reservations: &BTreeMap<NodeId, Reservation>) -> bool {
         self.reservations.iter().all(|(id, wanted)| reservations.get(id) == wanted.as_ref())
     }
 }

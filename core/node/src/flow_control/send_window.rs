@@ -64,7 +64,7 @@ pub(crate) enum Path {
 pub(crate) struct SendWindow {
     path: Path,
     /// The target queueing delay.
-    target: Nanos,
+    target_delay: Nanos,
     election_timeout: Nanos,
     /// The largest send window in bytes.
     limit_max: u64,
@@ -85,7 +85,7 @@ pub(crate) struct SendWindow {
     delay_min: Nanos,
     measured_at: Time,
     /// The base delay of the last acknowledged flight.
-    base: Nanos,
+    base_delay: Nanos,
     /// Whether the last acknowledged flight queued for more than two thirds of the permitted queueing time.
     has_queue: bool,
     /// The delay of the last acknowledged flight, if it exceeds a period and the next drain has yet to show whether a
@@ -100,7 +100,7 @@ pub(crate) struct SendWindow {
 #[derive(Clone, Copy, Debug)]
 struct Flight {
     number: u64,
-    at: Time,
+    sent_at: Time,
     bytes: u64,
     /// Bytes that were in flight when this flight was sent.
     bytes_ahead: u64,
@@ -115,7 +115,7 @@ impl SendWindow {
         };
         Self {
             path,
-            target: target.max(Nanos(1)),
+            target_delay: target.max(Nanos(1)),
             election_timeout,
             limit_max,
             limit: initial,
@@ -124,7 +124,7 @@ impl SendWindow {
             transit_min: i64::MAX,
             delay_min: Nanos(u64::MAX),
             measured_at: Time::ZERO,
-            base: Nanos::ZERO,
+            base_delay: Nanos::ZERO,
             has_queue: false,
             unexplained_delay: Nanos::ZERO,
             short_until: Time::ZERO,
@@ -133,12 +133,12 @@ impl SendWindow {
         }
     }
 
-    pub fn target(&self) -> Nanos {
-        self.target
+    pub fn target_delay(&self) -> Nanos {
+        self.target_delay
     }
 
     pub fn base(&self) -> Nanos {
-        self.base
+        self.base_delay
     }
 
     pub fn in_flight(&self) -> u64 {
@@ -146,13 +146,13 @@ impl SendWindow {
     }
 
     /// The number of the oldest unacknowledged flight, as passed to [`SendWindow::send`].
-    pub fn oldest(&self) -> Option<u64> {
+    pub fn oldest_flight(&self) -> Option<u64> {
         self.flights.front().map(|flight| flight.number)
     }
 
     /// How long the oldest unacknowledged flight has been in flight.
-    pub fn oldest_age(&self, now: Time) -> Nanos {
-        self.flights.front().map_or(Nanos::ZERO, |flight| now.since(flight.at))
+    pub fn oldest_flight_age(&self, now: Time) -> Nanos {
+        self.flights.front().map_or(Nanos::ZERO, |flight| now.since(flight.sent_at))
     }
 
     /// The time that the path takes without a queue. If the path has just become slow, only the latest flights show
@@ -161,8 +161,8 @@ impl SendWindow {
         // If a bottleneck is known, an unacknowledged flight is old because of a queue, and says nothing about the
         // latency.
         let newest = self.flights.back().filter(|_| self.bottleneck_rate.is_none());
-        let newest_age = newest.map_or(Nanos::ZERO, |flight| now.since(flight.at));
-        self.base.max(newest_age).max(self.unexplained_delay)
+        let newest_age = newest.map_or(Nanos::ZERO, |flight| now.since(flight.sent_at));
+        self.base_delay.max(newest_age).max(self.unexplained_delay)
     }
 
     /// The bytes that may be in flight now.
@@ -185,7 +185,7 @@ impl SendWindow {
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` until the sender first saturates the bottleneck.
-    pub fn time_for(&self, bytes: u64) -> Option<Nanos> {
+    pub fn transfer_time_for(&self, bytes: u64) -> Option<Nanos> {
         self.bottleneck_rate.map(|rate| Nanos(scale(bytes, NANOS_PER_SECOND, rate)))
     }
 
@@ -197,7 +197,7 @@ impl SendWindow {
     /// Records that `bytes` are sent as flight `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
-        self.flights.push_back(Flight { number, at: now, bytes, bytes_ahead: self.in_flight });
+        self.flights.push_back(Flight { number, sent_at: now, bytes, bytes_ahead: self.in_flight });
         self.in_flight += bytes;
     }
 
@@ -207,8 +207,8 @@ impl SendWindow {
     pub fn acknowledge(&mut self, now: Time, number: u64, arrived: Time) {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
             self.in_flight -= flight.bytes;
-            let delay = now.since(flight.at);
-            let transit = arrived.0.wrapping_sub(flight.at.0).cast_signed();
+            let delay = now.since(flight.sent_at);
+            let transit = arrived.0.wrapping_sub(flight.sent_at.0).cast_signed();
             let was_alone = flight.bytes_ahead.max(self.in_flight) < SEND_WINDOW_MIN;
             if was_alone && self.is_base_outdated(now) {
                 self.transit_min = transit;
@@ -219,8 +219,8 @@ impl SendWindow {
             self.delay_min = self.delay_min.min(delay);
             // Acknowledgements leave a queue in bursts. Without an upper bound on the base delay, each burst would
             // cause a larger one.
-            let base_max = self.delay_min.times(2) + self.target;
-            self.base = Nanos(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
+            let base_max = self.delay_min.times(2) + self.target_delay;
+            self.base_delay = Nanos(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
             self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Nanos(1)));
         }
     }
@@ -239,24 +239,24 @@ impl SendWindow {
     }
 
     fn is_base_outdated(&self, now: Time) -> bool {
-        Time(now.0 - now.0 % self.period().0) > self.measured_at + self.base.times(DRAIN_DISTANCE)
+        Time(now.0 - now.0 % self.period().0) > self.measured_at + self.base_delay.times(DRAIN_DISTANCE)
     }
 
     /// Adapts the window after an acknowledgement: `total` bytes were in flight, and the last of them was acknowledged
     /// after `delay`.
     fn resize(&mut self, now: Time, total: u64, delay: Nanos) {
         let (slack, floor) = match self.path {
-            Path::Link => (Nanos(self.base.0 / 2), 0),
+            Path::Link => (Nanos(self.base_delay.0 / 2), 0),
             Path::Commit => (
-                self.base + Nanos(self.base.0.saturating_sub(2 * self.target.0)),
-                scale(SEND_WINDOW_MIN, self.base.0, self.target.0),
+                self.base_delay + Nanos(self.base_delay.0.saturating_sub(2 * self.target_delay.0)),
+                scale(SEND_WINDOW_MIN, self.base_delay.0, self.target_delay.0),
             ),
         };
         let bytes_in = |permitted: Nanos| scale(total, permitted.0, delay.0).saturating_add(SEND_WINDOW_MIN);
-        let mut permitted = self.base + slack + self.target;
+        let mut permitted = self.base_delay + slack + self.target_delay;
         let mut capacity = bytes_in(permitted);
         if now < self.short_until {
-            permitted = self.base + slack + Nanos(self.target.0 / SHORT_DELAY_DIVISOR);
+            permitted = self.base_delay + slack + Nanos(self.target_delay.0 / SHORT_DELAY_DIVISOR);
             capacity = capacity.min(bytes_in(permitted).max(SHORT_WINDOW_MIN));
         }
         // A sender that uses little of the window learns nothing about the bottleneck, unless its flight is late.
@@ -266,13 +266,13 @@ impl SendWindow {
         }
         self.capacity = capacity.max(floor).min(self.limit_max);
         self.limit = self.limit.max(2 * total).max(floor).min(self.capacity);
-        self.has_queue = delay.times(3) > self.base + permitted.times(2);
+        self.has_queue = delay.times(3) > self.base_delay + permitted.times(2);
         self.unexplained_delay = if delay > self.period() && self.is_draining(now) { delay } else { Nanos::ZERO };
         // A single large flight may saturate the bottleneck without a queue. But if the flight takes very long, the
         // cause may be a high latency instead.
         let is_saturated = loads_bottleneck
             && self.unexplained_delay == Nanos::ZERO
-            && (self.has_queue || (self.target..self.election_timeout.times(2)).contains(&delay));
+            && (self.has_queue || (self.target_delay..self.election_timeout.times(2)).contains(&delay));
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         self.bottleneck_rate = match self.bottleneck_rate {
             Some(old) if rate > old => Some(rate.min(old.saturating_add(old.div_ceil(RATE_GROWTH_DIVISOR)))),
@@ -329,7 +329,7 @@ mod tests {
                 }
                 let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
                 self.now = self.now.max(acknowledged_at);
-                self.window.acknowledge(self.now, self.window.oldest().unwrap(), self.now);
+                self.window.acknowledge(self.now, self.window.oldest_flight().unwrap(), self.now);
                 bytes_sent += BYTES;
                 longest_delay = longest_delay.max(self.now.since(sent_at));
             }
@@ -351,7 +351,7 @@ mod tests {
             let (utilization, longest_delay) = sender.run(rate, base);
             assert!(utilization >= 85, "{utilization} % of {rate} bytes per second");
             assert!(longest_delay <= base.times(3) + TARGET.times(4), "{longest_delay} at {rate} bytes per second");
-            let estimate = sender.window.time_for(rate).unwrap();
+            let estimate = sender.window.transfer_time_for(rate).unwrap();
             assert!((Nanos::millis(800)..Nanos::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
     }
@@ -383,20 +383,20 @@ mod tests {
     fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
         let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (100, 200)]);
         assert!(window.capacity() < 2 * SEND_WINDOW_MIN);
-        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Nanos::millis(50)));
+        assert_eq!(window.transfer_time_for(INITIAL_WINDOW), Some(Nanos::millis(50)));
     }
 
     #[test]
     fn one_fast_flight_raises_the_bottleneck_rate_by_a_quarter() {
         let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (INITIAL_WINDOW, 5)]);
-        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Nanos::millis(40)));
+        assert_eq!(window.transfer_time_for(INITIAL_WINDOW), Some(Nanos::millis(40)));
     }
 
     #[test]
     fn a_slow_commit_widens_the_send_window_at_once() {
         let mut window = after_flights(&[(100, 1), (100, 5000)]);
         let now = Time::ZERO + Nanos::millis(5001);
-        assert_eq!((window.limit(now), window.time_for(1)), (200 * SEND_WINDOW_MIN, None));
+        assert_eq!((window.limit(now), window.transfer_time_for(1)), (200 * SEND_WINDOW_MIN, None));
         window.send(now, 3, 100);
         assert_eq!([1, 7].map(|secs| window.latency(now + Nanos::secs(secs))), [5, 7].map(Nanos::secs));
     }
@@ -408,12 +408,15 @@ mod tests {
         (2..=5).for_each(|number| window.send(sent, number, INITIAL_WINDOW / 4));
         let now = sent + Nanos::secs(5);
         window.acknowledge(now, 5, now);
-        assert_eq!((window.latency(now), window.time_for(1)), (Nanos::secs(5), None));
+        assert_eq!((window.latency(now), window.transfer_time_for(1)), (Nanos::secs(5), None));
     }
 
     #[test]
     fn application_limited_sender_keeps_its_send_window() {
         let window = after_flights(&[(INITIAL_WINDOW, 1), (100, 1)]);
-        assert_eq!((window.limit(Time::ZERO + Nanos::secs(60)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
+        assert_eq!(
+            (window.limit(Time::ZERO + Nanos::secs(60)), window.transfer_time_for(1)),
+            (2 * INITIAL_WINDOW, None)
+        );
     }
 }

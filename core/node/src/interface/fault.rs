@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// A disk operation failed, so it is unknown what is durable.
     Disk { file: FileId, error: DiskError },
-    /// The peer `by` has seen a later incarnation of this member. The data directory need not remember that
+    /// `peer` has seen a later incarnation of this member. The data directory need not remember that
     /// incarnation, so this does not prove it an old copy: see `Options::has_syncs`.
-    Superseded { by: NodeId },
+    Superseded { peer: NodeId },
     /// This node's state differs from the state of so many members that no majority can agree with this node.
     State {
         /// The states differ after applying this index.
@@ -37,7 +37,7 @@ impl fmt::Display for Fault {
                 "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops. \
                  Check the disk, then start this member again"
             ),
-            Fault::Superseded { by: peer } => write!(
+            Fault::Superseded { peer } => write!(
                 f,
                 "{peer} has seen a newer process of this member, so this one stops. Unless a copy of the member runs \
                  elsewhere, start it again"

@@ -87,7 +87,7 @@ pub enum Output {
     /// Send a response to a client.
     Reply { connection: ConnectionId, response: ClientResponse },
     /// Close a client's connection.
-    Close { connection: ConnectionId, why: CloseReason },
+    Close { connection: ConnectionId, reason: CloseReason },
     /// Perform a disk operation and report its result. Operations on one file must take effect in the order given.
     Disk {
         /// Identifies the operation in [`Input::Disk`].

@@ -37,7 +37,7 @@ pub enum NodeEvent {
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
     /// A link with another member was rejected.
-    LinkRejected { peer: NodeId, why: LinkRejection },
+    LinkRejected { peer: NodeId, reason: LinkRejection },
     /// An input was ignored.
     Ignored(Ignored),
     /// The node has lost contact with its leader and starts a pre-vote.
@@ -61,7 +61,7 @@ pub enum NodeEvent {
         commit_index: Index,
     },
     /// A leader or candidate gave up its view.
-    SteppedDown { view: View, why: StepDown },
+    SteppedDown { view: View, reason: StepDown },
     /// The node promised a view. It already honours the promise, although the promise is not durable yet.
     Promised { view: View },
     /// The leader proposed a batch.
@@ -77,7 +77,7 @@ pub enum NodeEvent {
     /// This node has counted a phase 2 quorum of acceptances.
     Chosen { view: View, index: Index, digest: Digest },
     /// This node has learned that a batch is committed.
-    Committed { index: Index, digest: Digest, how: Learned },
+    Committed { index: Index, digest: Digest, learned: Learned },
     /// A batch was executed.
     Applied {
         index: Index,
@@ -107,7 +107,7 @@ pub enum NodeEvent {
     /// A lost entry was restored from a peer.
     Repaired { index: Index },
     /// The repair of an incomplete log is finished.
-    Whole,
+    LogRepaired,
     /// Committed entries are missing here and are requested from a peer.
     Fetching {
         /// The first missing index.
@@ -249,16 +249,16 @@ pub enum NodeEvent {
     /// A file is corrupt or missing. The node replaces it.
     Corrupted { file: FileId },
     /// The node executed a request that belongs in the audit log.
-    Audit { index: Index, caller: Caller, what: Box<str> },
+    Audit { index: Index, caller: Caller, description: Box<str> },
     /// Access control denied a request.
     Denied { caller: Caller, denial: crate::caller::permissions::Denial, request: Box<str> },
     /// The node begins to execute a batch whose timestamp includes a time of day. The resulting changes get their times
     /// and authors from this batch.
-    Timed { batch: Batch },
+    TimeOfDayBatch { batch: Batch },
     /// The node serves a read that belongs in the audit log.
-    AuditedRead { caller: Caller, what: Box<str> },
+    AuditedRead { caller: Caller, description: Box<str> },
     /// The node begins to execute a batch that sets the capacities of the voters.
-    Resized { batch: Batch },
+    CapacitiesBatch { batch: Batch },
     /// The node is in quarantine. If the reason is one that is recorded in the identity file, that record is durable by
     /// now.
     Quarantined(crate::message::Quarantine),

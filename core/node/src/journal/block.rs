@@ -20,8 +20,8 @@ const FRAME_HEADER_BYTES: usize = 16;
 
 /// The result of decoding a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Block<T> {
-    Good(T),
+pub(super) enum DecodedBlock<T> {
+    Valid(T),
     /// Valid, but of another version of the format.
     OtherVersion(u32),
     /// Corrupt, torn, or lacking the expected magic number.
@@ -42,7 +42,7 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
 }
 
 /// Decodes a block. The input may be arbitrary bytes.
-pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
+pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> DecodedBlock<T> {
     let u32_at = |offset: usize| {
         block.get(offset..offset + 4).map_or(0, |field| u32::from_le_bytes(field.try_into().expect("four bytes")))
     };
@@ -52,13 +52,13 @@ pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block
         || end > BLOCK_BYTES
         || crc32fast::hash(&block[8..end]) != u32_at(4)
     {
-        return Block::Bad;
+        return DecodedBlock::Bad;
     }
     if u32_at(8) != FORMAT_VERSION {
-        return Block::OtherVersion(u32_at(8));
+        return DecodedBlock::OtherVersion(u32_at(8));
     }
     match postcard::take_from_bytes(&block[FRAME_HEADER_BYTES..end]) {
-        Ok((value, [])) => Block::Good(value),
-        _ => Block::Bad,
+        Ok((value, [])) => DecodedBlock::Valid(value),
+        _ => DecodedBlock::Bad,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each member of such a cluster starts with the same snapshot. If one member had a different backup, or none, the logs
 //! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
-//! *origin*) forms the upper half of the data directory's random id (its *nonce*). The origin is also included in the
+//! *origin*) forms the upper half of the data directory's random id. The origin is also included in the
 //! *genesis hash*, which otherwise covers only the cluster's first configuration. Members with different genesis hashes
 //! reject each other's links, and without links they cannot bootstrap a cluster.
 
@@ -14,20 +14,20 @@ use crate::{
     service::hash_words,
 };
 
-/// The genesis hash of a data directory that has this nonce and was restored from a backup.
-fn genesis_hash(configuration_hash: u64, nonce: DataDirectoryId) -> u64 {
-    hash_words([configuration_hash, (nonce.0 >> 64) as u64])
+/// The genesis hash of a data directory that has this id and was restored from a backup.
+fn genesis_hash(configuration_hash: u64, directory_id: DataDirectoryId) -> u64 {
+    hash_words([configuration_hash, (directory_id.0 >> 64) as u64])
 }
 
-/// Whether `genesis` is the genesis hash of a restored data directory with this configuration and nonce.
-pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DataDirectoryId) -> bool {
-    genesis == genesis_hash(configuration_hash, nonce)
+/// Whether `genesis` is the genesis hash of a restored data directory with this configuration and id.
+pub(super) fn is_restored(genesis: u64, configuration_hash: u64, directory_id: DataDirectoryId) -> bool {
+    genesis == genesis_hash(configuration_hash, directory_id)
 }
 
-/// The nonce of a data directory that joins a restored cluster. Its upper half, the origin, is taken from
-/// `initial_nonce`: the nonce of one of that cluster's initial members.
-pub(super) fn joining_nonce(initial_nonce: DataDirectoryId, random: u128) -> DataDirectoryId {
-    DataDirectoryId(initial_nonce.0 >> 64 << 64 | random >> 64)
+/// The id of a data directory that joins a restored cluster. Its upper half, the origin, is taken from
+/// `initial_directory_id`: the id of one of that cluster's initial members.
+pub(super) fn joining_directory_id(initial_directory_id: DataDirectoryId, random: u128) -> DataDirectoryId {
+    DataDirectoryId(initial_directory_id.0 >> 64 << 64 | random >> 64)
 }
 
 /// Produces the disk operations that format a data directory with the state of a backup. Call
@@ -50,8 +50,8 @@ impl RestoreFormatter {
         (index, state_hash): (Index, u64),
         block_bytes: u32,
     ) -> (Self, DiskAction) {
-        let nonce = DataDirectoryId(u128::from(origin) << 64 | u128::from(random));
-        let identity = Identity::blank(node, nonce, genesis_hash(configuration.genesis_hash(), nonce));
+        let directory_id = DataDirectoryId(u128::from(origin) << 64 | u128::from(random));
+        let identity = Identity::blank(node, directory_id, genesis_hash(configuration.genesis_hash(), directory_id));
         let (builder, create) = SnapshotBuilder::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, builder }, create)
     }

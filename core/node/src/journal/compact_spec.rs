@@ -13,18 +13,21 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub(super) fn serialize<W: Serializer>(spec: &ConfigurationSpec, serializer: W) -> Result<W::Ok, W::Error> {
     let roles: Vec<ConfiguredRole> = spec.members.iter().map(|id| spec.role(*id)).collect();
     let without_roles = ConfigurationSpec { roles: BTreeMap::new(), ..spec.clone() };
-    (rename(without_roles, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
+    (translate_members(without_roles, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationSpec, D::Error> {
     let (mut spec, roles): (ConfigurationSpec, Vec<ConfiguredRole>) = Deserialize::deserialize(deserializer)?;
     spec.roles = spec.members.iter().copied().zip(roles).filter(|(_, role)| *role != ConfiguredRole::Voter).collect();
-    Ok(rename(spec, |members, position| members.iter().nth(position.0.into())))
+    Ok(translate_members(spec, |members, position| members.iter().nth(position.0.into())))
 }
 
 /// Translates the members of explicit quorums from ids to positions or back. `translate` gets the set of all members,
 /// and the id or position to translate.
-fn rename(mut spec: ConfigurationSpec, translate: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationSpec {
+fn translate_members(
+    mut spec: ConfigurationSpec,
+    translate: fn(NodeSet, NodeId) -> Option<NodeId>,
+) -> ConfigurationSpec {
     let members = spec.members.iter().copied().collect();
     if let QuorumSpec::Explicit { phase2, phase1 } = &mut spec.quorum {
         for set in phase2.iter_mut().chain(phase1) {
@@ -68,12 +71,12 @@ mod tests {
             Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
         let identity = Identity {
             node,
-            nonce: disk,
+            directory_id: disk,
             incarnation,
             promised,
             genesis: u64::MAX,
             bootstrapped: Some((ClusterId(u128::MAX), disks.clone())),
-            entered: Some(EnteredEpoch { first, draft: spec, disks, is_removed: false }.into()),
+            entered: Some(EnteredEpoch { first, spec, disks, is_removed: false }.into()),
             lineage: Lineage { tokens: vec![u32::MAX; STARTS_MAX], sightings: vec![sighting; MEMBERS_MAX] },
         };
         let mut buffer = [0; BLOCK_BYTES - RESERVED_BYTES];

@@ -3,7 +3,7 @@
 
 use super::{
     Identity, SnapshotMeta, identity,
-    record::{HEADER_BYTES, Header, Kind, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC, footprint},
+    record::{HEADER_BYTES, Header, RECORD_MAGIC, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
     segment,
 };
 use crate::{
@@ -91,7 +91,7 @@ pub fn batches(writes: &[(u64, Bytes)]) -> Vec<Batch> {
 
 /// Parses the facts in a whole segment file. Skips unreadable parts, and skips the old content of a reused file.
 pub fn contents(bytes: &Bytes) -> Vec<Extent> {
-    let segment = segment::number_of(bytes);
+    let segment = segment::segment_number_of(bytes);
     let mut extents = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
@@ -133,7 +133,7 @@ fn parse_records(run_offset: u64, run: &[u8], segment: u64, extents: &mut Vec<Ex
             )
         } else if let Some(header) = Header::decode(SLOT_MAGIC, rest) {
             let Header { ordinal, view, index, .. } = header;
-            let digest = if header.kind == Kind::CommitIndex { Digest(0) } else { header.digest };
+            let digest = if header.kind == RecordKind::CommitIndex { Digest(0) } else { header.digest };
             (SLOT_BYTES, (header.segment >= segment).then_some(Fact::Slot { ordinal, view, index, digest }))
         } else {
             break;
@@ -147,9 +147,9 @@ fn parse_records(run_offset: u64, run: &[u8], segment: u64, extents: &mut Vec<Ex
 fn fact_of(header: &Header) -> Fact {
     let Header { view, index, digest, .. } = *header;
     match header.kind {
-        Kind::Accepted => Fact::Accepted { view, index, digest },
-        Kind::Committed => Fact::Committed { index, digest },
-        Kind::CommitIndex => Fact::CommitIndex { index },
+        RecordKind::Accepted => Fact::Accepted { view, index, digest },
+        RecordKind::Committed => Fact::Committed { index, digest },
+        RecordKind::CommitIndex => Fact::CommitIndex { index },
     }
 }
 

@@ -18,7 +18,7 @@
 use super::{
     EvictedBatch, Identity, Recovered, RecoveredEntry, Replay, SnapshotMeta,
     locations::Locations,
-    record::{Header, Kind, Record},
+    record::{Header, Record, RecordKind},
 };
 use crate::{
     batch::Batch,
@@ -31,7 +31,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 type Prefix = (Index, u64);
 
 /// The state of the log, as far as its records have been replayed.
-pub(super) struct Fold<'r> {
+pub(super) struct LogReplayer<'r> {
     replay: &'r mut dyn Replay,
     /// A snapshot replaces this prefix.
     base: Prefix,
@@ -65,7 +65,7 @@ struct IndexState {
     earlier_batches: Vec<Batch>,
 }
 
-impl<'r> Fold<'r> {
+impl<'r> LogReplayer<'r> {
     pub(super) fn new(base: Prefix, promised: View, replay: &'r mut dyn Replay) -> Self {
         Self {
             replay,
@@ -92,7 +92,7 @@ impl<'r> Fold<'r> {
     }
 
     /// Records that `segment` has lost records with indexes up to `through`.
-    pub(super) fn lose(&mut self, segment: u64, through: Index) {
+    pub(super) fn record_loss(&mut self, segment: u64, through: Index) {
         self.losses.push((segment, through));
     }
 
@@ -108,22 +108,22 @@ impl<'r> Fold<'r> {
                 if let Some(state) = state.filter(|state| state.index > self.base.0) {
                     self.replay.expect(state);
                 }
-                self.on_commit((index, hash));
+                self.replay_commit((index, hash));
             }
             Some(Record::Accepted { batch, .. } | Record::Committed { batch, .. }) => {
-                self.on_batch(header, Some(batch))
+                self.replay_batch(header, Some(batch))
             }
-            None => self.on_batch(header, None),
+            None => self.replay_batch(header, None),
         }
-        if header.kind != Kind::Accepted {
+        if header.kind != RecordKind::Accepted {
             while self.extend_committed().is_some() {}
             while self.spill_next().is_some() {}
         }
     }
 
-    fn on_batch(&mut self, header: &Header, batch: Option<Batch>) {
+    fn replay_batch(&mut self, header: &Header, batch: Option<Batch>) {
         let Header { view, index, digest, .. } = *header;
-        let committed = header.kind == Kind::Committed;
+        let committed = header.kind == RecordKind::Committed;
         let committed_digest = self.committed_digest(index);
         let contradicts = committed_digest.is_some_and(|known| known != digest);
         self.divergence = self.divergence.or((contradicts && committed).then_some(index));
@@ -150,7 +150,7 @@ impl<'r> Fold<'r> {
         }
     }
 
-    fn on_commit(&mut self, (index, hash): Prefix) {
+    fn replay_commit(&mut self, (index, hash): Prefix) {
         self.commit_index = self.commit_index.max(index);
         // If there is a gap after the committed prefix, the previous commit record has the only known hash to chain
         // from.

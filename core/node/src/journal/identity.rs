@@ -20,7 +20,7 @@
 
 use super::{
     Identity, JournalError, SnapshotMeta,
-    block::{self, BLOCK_BYTES, Block},
+    block::{self, BLOCK_BYTES, DecodedBlock},
     manifest::{LostTail, SegmentEntry},
     seal,
 };
@@ -115,13 +115,13 @@ pub(super) fn open(
     if seal::is_sealed(&image) {
         return Err(JournalError::Sealed);
     }
-    let file = choose(&image)?;
-    let found = &file.stored.identity;
-    if found.node != node {
-        return Err(JournalError::ForeignNode { found: found.node, wanted: node });
+    let file = choose_valid_state(&image)?;
+    let stored_identity = &file.stored.identity;
+    if stored_identity.node != node {
+        return Err(JournalError::ForeignNode { found: stored_identity.node, wanted: node });
     }
-    if !found.has_genesis(genesis) {
-        return Err(JournalError::ForeignGenesis { found: found.genesis, wanted: genesis });
+    if !stored_identity.has_genesis(genesis) {
+        return Err(JournalError::ForeignGenesis { found: stored_identity.genesis, wanted: genesis });
     }
 
     let restoration = restore_second_half(&image, &file.stored);
@@ -132,7 +132,7 @@ pub(super) fn open(
 /// rewritten with the same bytes. Otherwise an update was interrupted in the second half, so `current` is durable in
 /// the first half, and is written instead.
 fn restore_second_half(image: &[u8], current: &StoredIdentity) -> DiskAction {
-    let second_half = choose(image.get(SLOTS_PER_HALF * BLOCK_BYTES..).unwrap_or_default());
+    let second_half = choose_valid_state(image.get(SLOTS_PER_HALF * BLOCK_BYTES..).unwrap_or_default());
     write_half(true, &block::encode(MAGIC, second_half.as_ref().map_or(current, |half| &half.stored)).into())
 }
 
@@ -156,7 +156,7 @@ pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
 
 /// The identity that a node would open with, given the content of the file.
 pub fn identity_of(image: &[u8]) -> Result<Identity, JournalError> {
-    choose(image).map(|file| file.stored.identity)
+    choose_valid_state(image).map(|file| file.stored.identity)
 }
 
 /// Whether an identity file was left by an interrupted attempt to format the directory. Such a file is empty, or all
@@ -164,7 +164,7 @@ pub fn identity_of(image: &[u8]) -> Result<Identity, JournalError> {
 pub fn is_unfinished(image: &[u8]) -> bool {
     let has_magic = image.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected);
     let is_truncated = (image.len() as u64) < FILE_BYTES && has_magic;
-    image.iter().all(|byte| *byte == 0) || is_truncated && choose(image).is_err()
+    image.iter().all(|byte| *byte == 0) || is_truncated && choose_valid_state(image).is_err()
 }
 
 /// The positions of the corrupt slots of an identity file: those that equal no other slot. If they all lie in the same
@@ -190,8 +190,8 @@ pub(super) fn agreed_state(writes: &[(u64, Bytes)]) -> Option<StoredIdentity> {
 }
 
 /// Decodes slots. A slot that equals the previous one, as most do, is not decoded again.
-fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredIdentity>> {
-    let mut blocks: Vec<Block<StoredIdentity>> = Vec::with_capacity(SLOTS);
+fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<DecodedBlock<StoredIdentity>> {
+    let mut blocks: Vec<DecodedBlock<StoredIdentity>> = Vec::with_capacity(SLOTS);
     let mut previous_slot: &[u8] = &[];
     for slot in slots {
         let block = match blocks.last() {
@@ -205,22 +205,23 @@ fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredId
 }
 
 /// Picks the valid state of an identity file: the newest on which two slots agree.
-pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
+pub(super) fn choose_valid_state(image: &[u8]) -> Result<IdentityFile, JournalError> {
     let blocks = decode_slots(image.chunks(BLOCK_BYTES).take(SLOTS));
-    let other_version =
-        blocks.iter().find_map(|block| if let Block::OtherVersion(version) = block { Some(*version) } else { None });
+    let other_version = blocks
+        .iter()
+        .find_map(|block| if let DecodedBlock::OtherVersion(version) = block { Some(*version) } else { None });
     if let Some(version) = other_version {
         return Err(JournalError::OtherVersion { file: FileId::Identity, version });
     }
     let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
     let counter = slots.iter().map(|slot| slot.generation).max().unwrap_or(0);
     let stored = newest_agreed_state(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
-    let durable = Version::of(&stored, 0);
+    let durable = IdentityVersion::of(&stored, 0);
     Ok(IdentityFile { stored, counter, changes: 0, durable, is_dirty: false, update: None })
 }
 
-fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
-    if let Block::Good(stored) = block { Some(stored).filter(StoredIdentity::is_plausible) } else { None }
+fn plausible_state(block: DecodedBlock<StoredIdentity>) -> Option<StoredIdentity> {
+    if let DecodedBlock::Valid(stored) = block { Some(stored).filter(StoredIdentity::is_plausible) } else { None }
 }
 
 /// The state with the highest counter among those that occur in at least two slots.
@@ -238,33 +239,33 @@ pub(super) struct IdentityFile {
     counter: u64,
     /// Number of changes made in memory.
     changes: u64,
-    pub(super) durable: Version,
+    pub(super) durable: IdentityVersion,
     /// Whether there is a change that should be written, although no ticket waits for it.
     pub(super) is_dirty: bool,
-    update: Option<Update>,
+    update: Option<IdentityUpdate>,
 }
 
 /// What the journal may rely on once an update is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Version {
+pub(super) struct IdentityVersion {
     /// The number of changes that the update includes.
     changes: u64,
     pub(super) generation: u64,
     pub(super) oldest_segment: u64,
 }
 
-impl Version {
+impl IdentityVersion {
     fn of(stored: &StoredIdentity, changes: u64) -> Self {
         Self { changes, generation: stored.generation, oldest_segment: stored.oldest_segment }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Update {
+struct IdentityUpdate {
     op: OpId,
     /// When the write of the current half was started.
     since: Time,
-    version: Version,
+    version: IdentityVersion,
     /// The bytes that are written to each slot.
     slot: Bytes,
     is_second_half: bool,
@@ -304,8 +305,8 @@ impl IdentityFile {
         self.counter += 1;
         self.stored.generation = self.counter;
         let slot = block::encode(MAGIC, &self.stored);
-        let version = Version::of(&self.stored, self.changes);
-        let update = Update { op, since: now, version, slot: slot.into(), is_second_half: false };
+        let version = IdentityVersion::of(&self.stored, self.changes);
+        let update = IdentityUpdate { op, since: now, version, slot: slot.into(), is_second_half: false };
         out.push(update.write());
         self.update = Some(update);
     }
@@ -330,7 +331,7 @@ impl IdentityFile {
     }
 }
 
-impl Update {
+impl IdentityUpdate {
     fn write(&self) -> Output {
         Output::Disk { op: self.op, action: write_half(self.is_second_half, &self.slot) }
     }

@@ -12,7 +12,7 @@ const SECTOR_BYTES: u64 = 512;
 const CACHED_CHUNKS: usize = 3;
 
 /// A reader for one file of known length. It caches the chunks that it has read last.
-pub(super) struct Image<'a> {
+pub(super) struct FileReader<'a> {
     disk: &'a mut dyn ReadDisk,
     file: FileId,
     length: u64,
@@ -36,7 +36,7 @@ fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     chunks.find_map(|(chunk_number, chunk)| Some(chunk_number * BLANK.len() + find_in_chunk(chunk)? * 8))
 }
 
-impl<'a> Image<'a> {
+impl<'a> FileReader<'a> {
     pub(super) fn new(disk: &'a mut dyn ReadDisk, file: FileId, length: u64) -> Self {
         Self { disk, file, length, chunks: Vec::with_capacity(CACHED_CHUNKS), has_read_errors: false }
     }

@@ -6,7 +6,7 @@
 
 use super::{
     Journal,
-    record::{HEADER_BYTES, Header, Kind},
+    record::{HEADER_BYTES, Header, RecordKind},
 };
 use crate::{
     batch::Batch,
@@ -57,7 +57,7 @@ pub(super) struct Locations(BTreeMap<Index, Location>);
 
 impl Locations {
     pub(super) fn record(&mut self, header: &Header) {
-        if let Kind::Accepted | Kind::Committed = header.kind {
+        if let RecordKind::Accepted | RecordKind::Committed = header.kind {
             let Header { segment, offset, length, digest, .. } = *header;
             self.0.insert(header.index, Location { segment, offset: offset + HEADER_BYTES as u64, length, digest });
         }

@@ -50,8 +50,8 @@ impl SegmentEntry {
     }
 
     /// The tag in the header of each record, which shows that the record belongs to this file in this data directory.
-    pub(super) fn tag(&self, nonce: DataDirectoryId) -> u128 {
-        nonce.0 ^ u128::from(self.id)
+    pub(super) fn tag(&self, directory_id: DataDirectoryId) -> u128 {
+        directory_id.0 ^ u128::from(self.id)
     }
 
     /// Adds the next record, whose slot must be durable before this entry is.
@@ -71,14 +71,14 @@ pub(super) struct LostTail {
 }
 
 /// The entries that the identity holds.
-pub(super) fn listed(manifest: &[SegmentEntry]) -> &[SegmentEntry] {
+pub(super) fn listed_segments(manifest: &[SegmentEntry]) -> &[SegmentEntry] {
     &manifest[manifest.len().saturating_sub(LISTED_SEGMENTS)..]
 }
 
 /// Builds the whole manifest, from segment `oldest` to the last of `listed`, out of the entries in the identity file
 /// and those that the segment `headers` repeat. A lost entry is replaced by a placeholder that no file matches. One
 /// placeholder stands for any number of missing files before it.
-pub(super) fn assemble(
+pub(super) fn assemble_manifest(
     oldest: u64,
     listed: &[SegmentEntry],
     headers: &BTreeMap<u64, Option<SegmentHeader>>,

@@ -1,7 +1,7 @@
 //! The journal: a write-ahead log with group commit. It survives crashes and detects corruption.
 //!
 //! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on those writes is sent
-//! only when [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver
+//! only when [`Journal::is_durable`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver
 //! performs them.
 //!
 //! # Files
@@ -139,14 +139,14 @@ use crate::{
     time::{Nanos, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
-use fold::Fold;
+use fold::LogReplayer;
 use identity::IdentityFile;
 use locations::{BatchReads, Locations};
 use manifest::SegmentEntry;
 use record::Header;
 use serde::{Deserialize, Serialize};
 use snapshot::Snapshots;
-use writer::{Creation, Cursor, Round, WriterStage};
+use writer::{Cursor, GroupCommit, SegmentCreation, WriterStage};
 
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Nanos = Nanos::millis(500);
@@ -174,7 +174,7 @@ pub struct Identity {
     /// The node that the data directory belongs to.
     pub node: NodeId,
     /// A random id, chosen when the directory was formatted.
-    pub nonce: DataDirectoryId,
+    pub directory_id: DataDirectoryId,
     /// The number of times that the node has started with this data directory.
     pub incarnation: Incarnation,
     /// The highest view promised. No batch of a lower view is accepted.
@@ -191,22 +191,23 @@ pub struct Identity {
 }
 
 impl Identity {
-    fn blank(node: NodeId, nonce: DataDirectoryId, genesis: u64) -> Self {
+    fn blank(node: NodeId, directory_id: DataDirectoryId, genesis: u64) -> Self {
         let incarnation = Incarnation(0);
         let promised = View::ZERO;
         let lineage = Lineage::default();
-        Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
+        Self { node, directory_id, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
     }
 
     /// Whether this data directory was formatted to join a running cluster, and has never belonged to a voter.
     pub fn awaits_vote(&self) -> bool {
-        let had_vote = self.entered.as_ref().is_some_and(|epoch| epoch.is_removed || epoch.disks.contains(&self.nonce));
-        !had_vote && self.bootstrapped.as_ref().is_some_and(|(_, disks)| !disks.contains(&self.nonce))
+        let had_vote =
+            self.entered.as_ref().is_some_and(|epoch| epoch.is_removed || epoch.disks.contains(&self.directory_id));
+        !had_vote && self.bootstrapped.as_ref().is_some_and(|(_, disks)| !disks.contains(&self.directory_id))
     }
 
     /// Whether `hash` identifies the initial configuration for which the directory was formatted.
     pub fn has_genesis(&self, hash: u64) -> bool {
-        self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
+        self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.directory_id)
     }
 }
 
@@ -217,7 +218,7 @@ pub struct EnteredEpoch {
     pub first: Index,
     /// The configuration of the epoch.
     #[serde(with = "compact_spec")]
-    pub draft: ConfigurationSpec,
+    pub spec: ConfigurationSpec,
     /// The id of the data directory that holds each member's vote, in member order. Empty as long as these are still
     /// the directories with which the cluster was bootstrapped.
     pub disks: Vec<DataDirectoryId>,
@@ -308,9 +309,9 @@ pub struct RecoveredEntry {
     pub certain: bool,
 }
 
-/// The disk operations that format a data directory of a new cluster. `nonce` must be random.
-pub fn format(node: NodeId, nonce: DataDirectoryId, configuration: &Configuration) -> Vec<DiskAction> {
-    format_actions(node, nonce, configuration.genesis_hash(), None)
+/// The disk operations that format a data directory of a new cluster. `directory_id` must be random.
+pub fn format(node: NodeId, directory_id: DataDirectoryId, configuration: &Configuration) -> Vec<DiskAction> {
+    format_actions(node, directory_id, configuration.genesis_hash(), None)
 }
 
 /// Like [`format`], for a member that joins a running cluster. The member votes once a configuration change includes
@@ -323,18 +324,19 @@ pub fn format_to_join(
     BootstrapInfo { cluster, disks, genesis }: BootstrapInfo,
 ) -> Option<Vec<DiskAction>> {
     let is_unrestored = genesis == configuration.genesis_hash();
-    let nonce = if is_unrestored { DataDirectoryId(random) } else { bootstrap::joining_nonce(*disks.first()?, random) };
-    let is_same_genesis = is_unrestored || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
-    is_same_genesis.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
+    let directory_id =
+        if is_unrestored { DataDirectoryId(random) } else { bootstrap::joining_directory_id(*disks.first()?, random) };
+    let is_same_genesis = is_unrestored || bootstrap::is_restored(genesis, configuration.genesis_hash(), directory_id);
+    is_same_genesis.then(|| format_actions(node, directory_id, genesis, Some((cluster, disks))))
 }
 
 fn format_actions(
     node: NodeId,
-    nonce: DataDirectoryId,
+    directory_id: DataDirectoryId,
     genesis: u64,
     bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
 ) -> Vec<DiskAction> {
-    let identity = Identity { bootstrapped, ..Identity::blank(node, nonce, genesis) };
+    let identity = Identity { bootstrapped, ..Identity::blank(node, directory_id, genesis) };
     Vec::from([identity::create(identity, None)])
 }
 
@@ -355,7 +357,7 @@ pub struct Journal {
     stage: WriterStage,
     is_ready: bool,
     /// Whether recovery has dropped a record as torn.
-    pub(crate) was_torn: bool,
+    pub(crate) has_dropped_torn_record: bool,
     /// Randomness for the ids of new segments.
     pub(crate) seed: u64,
     /// Number of the last disk operation in this incarnation.
@@ -368,10 +370,10 @@ pub struct Journal {
     /// `None` if the newest segment takes no more records.
     cursor: Option<Cursor>,
     /// The segment being created, and the next one once it is ready for use.
-    creation: Option<Creation>,
+    creation: Option<SegmentCreation>,
     next_segment: Option<SegmentEntry>,
     /// See [`Journal::close_segment`].
-    wants_roll: bool,
+    wants_new_segment: bool,
     /// Set while the disk is full.
     disk_full: Option<DiskFull>,
     /// Whether the driver has reported that nothing can be written.
@@ -386,7 +388,7 @@ pub struct Journal {
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<Record>,
     staged_bytes: usize,
-    round: Option<Round>,
+    round: Option<GroupCommit>,
     snapshots: Snapshots,
     locations: Locations,
     batch_reads: BatchReads,
@@ -402,7 +404,7 @@ pub struct Journal {
     level_change: Option<u64>,
     /// The state hash for the next commit record, and whether an earlier commit record already contains it.
     state: Option<StateHash>,
-    is_state_recorded: bool,
+    is_state_hash_recorded: bool,
 
     /// The number of the last record appended. The records of an incarnation are numbered from 1.
     appended: u64,
@@ -417,7 +419,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Reads a data directory. Nothing is written, and no message may be sent before [`Journal::ready`].
+    /// Reads a data directory. Nothing is written, and no message may be sent before [`Journal::is_ready`].
     pub fn open(
         node: NodeId,
         genesis: u64,
@@ -444,7 +446,7 @@ impl Journal {
             replay.snapshot_lost(disk);
         }
         let base = stored_meta.map_or((Index::ZERO, 0), |meta| (meta.index, meta.log_hash));
-        let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
+        let mut fold = LogReplayer::new(base, identity.stored.identity.promised, replay);
         let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;
         let new_identity = &mut identity.stored.identity;
         new_identity.incarnation =
@@ -465,7 +467,7 @@ impl Journal {
             identity,
             stage: WriterStage::Unstarted,
             is_ready: false,
-            was_torn: tail.is_torn,
+            has_dropped_torn_record: tail.is_torn,
             seed: 0,
             last_op: 0,
             cursor: manifest
@@ -474,7 +476,7 @@ impl Journal {
                 .map(|(entry, offset)| Cursor { ordinal: entry.records, offset }),
             manifest,
             opening_writes: (!is_first_start).then_some(restoration).into_iter().chain(tail.writes()).collect(),
-            wants_roll: false,
+            wants_new_segment: false,
             creation: None,
             next_segment: None,
             disk_full: None,
@@ -495,7 +497,7 @@ impl Journal {
             deferred_since: None,
             level_change: None,
             state: None,
-            is_state_recorded: true,
+            is_state_hash_recorded: true,
             appended: 0,
             last_urgent: 0,
             submitted: 0,
@@ -506,7 +508,7 @@ impl Journal {
     }
 
     /// Whether the opening is complete: the recovered records and the new incarnation are durable.
-    pub fn ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.is_ready
     }
 
@@ -516,7 +518,7 @@ impl Journal {
     }
 
     /// Raises the promised view. The caller must honor the promise at once. The promise is durable once
-    /// [`Journal::covers`] is true for a ticket taken after this call.
+    /// [`Journal::is_durable`] is true for a ticket taken after this call.
     pub fn promise(&mut self, view: View) {
         let promised = &mut self.identity.stored.identity.promised;
         if view > *promised {
@@ -569,12 +571,12 @@ impl Journal {
     /// Starts an update of the identity that stores the changed lineage. No ticket waits for this update.
     pub(crate) fn store_lineage(&mut self, now: Time, out: &mut Vec<Output>) {
         self.identity.is_dirty = true;
-        self.proceed(now, out);
+        self.start_ready_operations(now, out);
     }
 
     /// Records the bootstrap of the cluster.
-    pub fn record_bootstrap(&mut self, cluster: ClusterId, nonces: Vec<DataDirectoryId>) {
-        self.identity.stored.identity.bootstrapped = Some((cluster, nonces));
+    pub fn record_bootstrap(&mut self, cluster: ClusterId, directory_ids: Vec<DataDirectoryId>) {
+        self.identity.stored.identity.bootstrapped = Some((cluster, directory_ids));
         self.identity.record_change();
     }
 
@@ -601,7 +603,7 @@ impl Journal {
     /// Appends a commit index record that is written along with the next sync.
     pub fn stage_commit_index(&mut self, index: Index, hash: u64) {
         let state = self.state.filter(|state| state.lag(index).is_some());
-        self.is_state_recorded = true;
+        self.is_state_hash_recorded = true;
         self.append(Record::CommitIndex { index, hash, state });
     }
 
@@ -612,18 +614,18 @@ impl Journal {
     }
 
     /// Sets the state hash for the next commit records.
-    pub fn set_state(&mut self, state: StateHash) {
+    pub fn set_state_hash(&mut self, state: StateHash) {
         self.state = Some(state);
-        self.is_state_recorded = false;
+        self.is_state_hash_recorded = false;
     }
 
-    /// Whether a commit record was appended since the last [`Journal::set_state`].
-    pub fn is_state_recorded(&self) -> bool {
-        self.is_state_recorded
+    /// Whether a commit record was appended since the last [`Journal::set_state_hash`].
+    pub fn is_state_hash_recorded(&self) -> bool {
+        self.is_state_hash_recorded
     }
 
     /// Records the result of a repair: none of the records lost so far matters above the index `through`.
-    pub fn bound_loss(&mut self, through: Index) {
+    pub fn set_loss_bound(&mut self, through: Index) {
         if let Some(lost) = self.identity.stored.lost_tail.as_mut().filter(|lost| lost.through == Index::MAX) {
             lost.through = through;
             self.identity.record_change();
@@ -646,19 +648,19 @@ impl Journal {
 
     /// Whether everything before `ticket` is durable. A commit index record need not be durable, unless it comes from
     /// [`Journal::append_commit_index`].
-    pub fn covers(&self, ticket: Ticket) -> bool {
+    pub fn is_durable(&self, ticket: Ticket) -> bool {
         let records = match self.options.seal {
             Seal::Lazy => self.synced,
             Seal::Eager => self.sealed,
         };
-        self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
+        self.is_ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
     }
 
     /// Starts the next group commit, if one is needed. Called at the end of the driver's loop iteration.
     pub fn flush(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.proceed(now, out);
-        if self.wants_round() {
-            self.begin_round(now, out);
+        self.start_ready_operations(now, out);
+        if self.wants_group_commit() {
+            self.begin_group_commit(now, out);
         }
         if self.has_deferred_writes() && self.deferred_since.is_none() {
             self.deferred_since = Some(now);
@@ -669,7 +671,7 @@ impl Journal {
     pub fn wants_flush(&self) -> bool {
         self.stage == WriterStage::Unstarted
             || self.may_write_identity() && self.identity.wants_update()
-            || self.wants_round()
+            || self.wants_group_commit()
             || self.has_deferred_writes() && self.deferred_since.is_none()
     }
 
@@ -701,7 +703,7 @@ impl Journal {
                 out.push(Output::Event(NodeEvent::DiskFull { file }));
                 let since = self.disk_full.map_or(now, |full| full.since);
                 self.disk_full = Some(DiskFull { since, retry_at: Some(now + DISK_FULL_RETRY_INTERVAL) });
-                self.proceed(now, out);
+                self.start_ready_operations(now, out);
                 return Ok(true);
             }
             return Err(Fault::Disk { file, error });
@@ -714,11 +716,11 @@ impl Journal {
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {
             self.complete_creation();
         } else if self.round.as_ref().is_some_and(|round| round.op == op) {
-            self.complete_round(now);
+            self.complete_group_commit(now);
         } else {
             self.snapshots.complete_op(op);
         }
-        self.proceed(now, out);
+        self.start_ready_operations(now, out);
         Ok(true)
     }
 
@@ -735,7 +737,7 @@ impl Journal {
     /// full disk.
     pub fn deadline(&self) -> Option<Time> {
         let retry_at = self.disk_full.and_then(|full| full.retry_at);
-        Time::earlier(self.seal_due(), retry_at)
+        Time::earlier(self.seal_deadline(), retry_at)
     }
 
     /// Writes slots and commit index records that are due, and retries on a full disk.
@@ -743,14 +745,14 @@ impl Journal {
         if let Some(full) = self.disk_full.as_mut().filter(|full| full.retry_at.is_some_and(|at| at <= now)) {
             full.retry_at = None;
             self.snapshots.are_removals_paused = false;
-            self.proceed(now, out);
+            self.start_ready_operations(now, out);
         }
-        if self.seal_due().is_some_and(|due| due <= now) {
-            self.begin_round(now, out);
+        if self.seal_deadline().is_some_and(|due| due <= now) {
+            self.begin_group_commit(now, out);
         }
     }
 
-    fn seal_due(&self) -> Option<Time> {
+    fn seal_deadline(&self) -> Option<Time> {
         // A slow disk gets a longer idle time, because a batch that arrives just after the seal has started must wait a
         // whole sync for it.
         let idle = self.options.seal_idle.max(Nanos(self.last_sync.0 / 16));
@@ -758,7 +760,7 @@ impl Journal {
     }
 
     /// Whether files may be created: the disk is not known to be full, or it is time for a retry.
-    fn may_create(&self) -> bool {
+    fn may_create_files(&self) -> bool {
         self.disk_full.is_none_or(|full| full.retry_at.is_none())
     }
 
@@ -773,7 +775,7 @@ impl Journal {
     }
 
     /// The time when the disk was first found to be full. `None` if the disk is not full now.
-    pub fn full_since(&self) -> Option<Time> {
+    pub fn disk_full_since(&self) -> Option<Time> {
         self.disk_full.map(|full| full.since)
     }
 
@@ -807,7 +809,7 @@ impl Journal {
             .builder
             .as_ref()
             .map_or(0, |builder| builder.blocks_in_write().max(1) * builder.meta().block as usize);
-        TIME_PER_KIB.times((self.round_bytes() + block_bytes) as u64 >> 10)
+        TIME_PER_KIB.times((self.group_commit_bytes() + block_bytes) as u64 >> 10)
     }
 
     /// If the current group commit began behind blocks of a snapshot: the time that this disk needs for both at its
@@ -817,7 +819,7 @@ impl Journal {
         self.best_time_per_kib.times(round.map_or(0, |round| round.snapshot_bytes_ahead + round.bytes as u64) >> 10)
     }
 
-    fn measure_write(&mut self, bytes: u64, time: Nanos) {
+    fn record_write_time(&mut self, bytes: u64, time: Nanos) {
         if let Some(time_per_kib) = time.0.saturating_mul(1 << 10).checked_div(bytes) {
             self.best_time_per_kib = self.best_time_per_kib.min(Nanos(time_per_kib));
         }
@@ -826,7 +828,7 @@ impl Journal {
     /// Bytes appended and not durable yet.
     pub fn backlog(&self) -> usize {
         let unsealed = if self.options.seal == Seal::Eager { self.unsealed_bytes } else { 0 };
-        self.staged_bytes + self.round_bytes() + unsealed
+        self.staged_bytes + self.group_commit_bytes() + unsealed
     }
 
     /// Checks the counters of records and bytes, and looks for leaked files. `files` lists the files on the disk.
@@ -859,7 +861,7 @@ impl Journal {
         }
         let creation = self.creation.as_ref().filter(|creation| creation.op == op);
         let round = self.round.as_ref().filter(|round| round.op == op);
-        let file = creation.map(Creation::file).or_else(|| round.map(|round| round.file));
+        let file = creation.map(SegmentCreation::file).or_else(|| round.map(|round| round.file));
         file.or_else(|| self.snapshots.file_of_op(op)).or_else(|| self.batch_reads.file_of_op(op))
     }
 }

@@ -100,17 +100,17 @@ pub(super) fn footprint(payload: u64) -> u64 {
 
 /// The kind of a record, as stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum RecordKind {
     Accepted = 1,
     Committed = 2,
     CommitIndex = 3,
 }
 
-impl Kind {
-    const ALL: [Kind; 3] = [Kind::Accepted, Kind::Committed, Kind::CommitIndex];
+impl RecordKind {
+    const ALL: [RecordKind; 3] = [RecordKind::Accepted, RecordKind::Committed, RecordKind::CommitIndex];
 
     fn has_payload(self) -> bool {
-        matches!(self, Kind::Accepted | Kind::Committed)
+        matches!(self, RecordKind::Accepted | RecordKind::Committed)
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) struct Header {
     pub(super) length: u32,
     /// The promised view when the record was written.
     pub(super) promised: View,
-    pub(super) kind: Kind,
+    pub(super) kind: RecordKind,
     pub(super) view: View,
     pub(super) index: Index,
     /// The digest of the batch, or the log hash of a commit record.
@@ -143,9 +143,11 @@ impl Header {
     pub(super) fn describe(self, record: &Record) -> Self {
         let length = record.payload().map_or(0, |bytes| u32::try_from(bytes.len()).expect("batches are below 4 GiB"));
         let (kind, view, index, digest, state) = match *record {
-            Record::Accepted { view, index, ref batch } => (Kind::Accepted, view, index, batch.digest(), None),
-            Record::Committed { index, ref batch } => (Kind::Committed, View::ZERO, index, batch.digest(), None),
-            Record::CommitIndex { index, hash, state } => (Kind::CommitIndex, View::ZERO, index, Digest(hash), state),
+            Record::Accepted { view, index, ref batch } => (RecordKind::Accepted, view, index, batch.digest(), None),
+            Record::Committed { index, ref batch } => (RecordKind::Committed, View::ZERO, index, batch.digest(), None),
+            Record::CommitIndex { index, hash, state } => {
+                (RecordKind::CommitIndex, View::ZERO, index, Digest(hash), state)
+            }
         };
         Self { length, kind, view, index, digest, state, ..self }
     }
@@ -185,10 +187,10 @@ impl Header {
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {
             return None;
         }
-        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?;
+        let kind = RecordKind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?;
         let index = u64_at(bytes, 72);
         let (round, state) = match (kind, u64::from(bytes[63]), u64_at(bytes, 64)) {
-            (Kind::CommitIndex, lag @ 1.., hash) => {
+            (RecordKind::CommitIndex, lag @ 1.., hash) => {
                 (0, Some(StateHash { index: Index(index.checked_sub(lag - 1)?), hash }))
             }
             (_, _, round) => (round, None),
@@ -227,9 +229,9 @@ impl Header {
         let Self { view, index, digest, state, .. } = *self;
         let batch = || Batch::decode(payload).ok().filter(|batch| batch.digest() == digest);
         Some(match self.kind {
-            Kind::Accepted => Record::Accepted { view, index, batch: batch()? },
-            Kind::Committed => Record::Committed { index, batch: batch()? },
-            Kind::CommitIndex => Record::CommitIndex { index, hash: digest.0, state },
+            RecordKind::Accepted => Record::Accepted { view, index, batch: batch()? },
+            RecordKind::Committed => Record::Committed { index, batch: batch()? },
+            RecordKind::CommitIndex => Record::CommitIndex { index, hash: digest.0, state },
         })
     }
 }

@@ -12,10 +12,10 @@
 
 use super::{
     JournalError,
-    block::{BLOCK_BYTES, Block},
-    fold::Fold,
+    block::{BLOCK_BYTES, DecodedBlock},
+    fold::LogReplayer,
     identity::StoredIdentity,
-    image::Image,
+    image::FileReader,
     manifest::{self, LostTail, SegmentEntry},
     record::{HEADER_BYTES, Header, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC},
     segment::{HEADER_COPIES, SegmentHeader, blank_slot, data_offset, slot_offset},
@@ -44,18 +44,18 @@ pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
     stored: &mut StoredIdentity,
-    fold: &mut Fold<'_>,
+    fold: &mut LogReplayer<'_>,
 ) -> Result<(Vec<SegmentEntry>, Tail), JournalError> {
-    let nonce = stored.identity.nonce;
+    let directory_id = stored.identity.directory_id;
     let lengths = BTreeMap::from_iter(files.iter().copied());
     let length_of = |entry: &SegmentEntry| lengths.get(&entry.file()).copied().unwrap_or(0);
     let headers = read_segment_headers(disk, files, stored, fold.may_vote())?;
-    let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
+    let mut manifest = manifest::assemble_manifest(stored.oldest_segment, &stored.segments, &headers);
     let mut is_outdated = false;
     for SegmentHeader { entry, .. } in
         headers.range(stored.newest_segment() + 1..).filter_map(|(_, header)| header.as_ref())
     {
-        let was_used = SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used();
+        let was_used = SegmentReader::new(disk, directory_id, *entry, length_of(entry)).was_used();
         if entry.created > stored.generation || was_used {
             is_outdated = true;
             // The last segment may have been created ahead of its use. The tail is then in the one before it.
@@ -65,7 +65,7 @@ pub(super) fn read_log(
     let newest = manifest.last().map_or(0, |entry| entry.number);
     let mut tail = Tail::default();
     for entry in &mut manifest {
-        let mut reader = SegmentReader::new(disk, nonce, *entry, length_of(entry));
+        let mut reader = SegmentReader::new(disk, directory_id, *entry, length_of(entry));
         reader.find_headers(entry.number >= stored.newest_segment());
         if reader.headers.values().any(|header| header.generation > stored.generation) {
             is_outdated = true;
@@ -76,8 +76,8 @@ pub(super) fn read_log(
         reader.replay_durable(if is_tail_decided && !entry.is_closed { entry.capacity } else { entry.records }, fold);
         if !is_tail_decided {
             // A file that has reverted to an earlier version may lack any number of later records.
-            let is_up_to_date =
-                matches_manifest && !reader.slots.iter().take(entry.records as usize).any(|slot| *slot == Slot::Blank);
+            let is_up_to_date = matches_manifest
+                && !reader.slots.iter().take(entry.records as usize).any(|slot| *slot == SlotState::Blank);
             if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_up_to_date {
                 tail.next_offset = reader.next_offset(entry.records).filter(|_| matches_manifest);
                 entry.generation = stored.generation + 1;
@@ -87,7 +87,7 @@ pub(super) fn read_log(
             }
         }
         if !matches_manifest {
-            fold.lose(entry.number, entry.highest_index);
+            fold.record_loss(entry.number, entry.highest_index);
         }
     }
     if is_outdated {
@@ -97,7 +97,7 @@ pub(super) fn read_log(
         // The identity is outdated, so nothing proves that this segment was the last one.
         stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
     }
-    stored.lost_tail.into_iter().for_each(|lost| fold.lose(lost.segment, lost.through));
+    stored.lost_tail.into_iter().for_each(|lost| fold.record_loss(lost.segment, lost.through));
     Ok((manifest, tail))
 }
 
@@ -116,11 +116,13 @@ fn read_segment_headers(
         for copy in 0..HEADER_COPIES {
             let bytes = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES).unwrap_or_default();
             match SegmentHeader::decode(&bytes) {
-                Block::Good(header) if header.nonce == stored.identity.nonce => {
+                DecodedBlock::Valid(header) if header.directory_id == stored.identity.directory_id => {
                     *valid_header = valid_header.take().or(Some(header).filter(|header| header.entry.number == number));
                 }
-                Block::Good(_) if is_listed && may_vote => return Err(JournalError::ForeignSegment { file }),
-                Block::OtherVersion(version) if is_listed => return Err(JournalError::OtherVersion { file, version }),
+                DecodedBlock::Valid(_) if is_listed && may_vote => return Err(JournalError::ForeignSegment { file }),
+                DecodedBlock::OtherVersion(version) if is_listed => {
+                    return Err(JournalError::OtherVersion { file, version });
+                }
                 _ => {}
             }
         }
@@ -130,7 +132,7 @@ fn read_segment_headers(
 
 /// The state of a slot in the id table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Slot {
+enum SlotState {
     Blank,
     /// Anything but the blank pattern. Even a corrupt slot counts as evidence that its record was durable.
     Written,
@@ -140,10 +142,10 @@ enum Slot {
 
 /// Reads one segment. A missing file is read as an empty one.
 struct SegmentReader<'a> {
-    image: Image<'a>,
-    nonce: DataDirectoryId,
+    image: FileReader<'a>,
+    directory_id: DataDirectoryId,
     entry: SegmentEntry,
-    slots: Vec<Slot>,
+    slots: Vec<SlotState>,
     headers: BTreeMap<u32, Header>,
     /// Every record below this ordinal is proven to have been durable.
     durable: u32,
@@ -152,14 +154,22 @@ struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    fn new(disk: &'a mut dyn ReadDisk, nonce: DataDirectoryId, entry: SegmentEntry, length: u64) -> Self {
-        let image = Image::new(disk, entry.file(), length);
-        Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0, has_broken_header: false }
+    fn new(disk: &'a mut dyn ReadDisk, directory_id: DataDirectoryId, entry: SegmentEntry, length: u64) -> Self {
+        let image = FileReader::new(disk, entry.file(), length);
+        Self {
+            image,
+            directory_id,
+            entry,
+            slots: Vec::new(),
+            headers: BTreeMap::new(),
+            durable: 0,
+            has_broken_header: false,
+        }
     }
 
     /// Whether a record was written to this segment. That happens only after the identity lists the segment.
     fn was_used(&mut self) -> bool {
-        self.read_table(self.entry.capacity);
+        self.read_id_table(self.entry.capacity);
         self.durable > 0 || self.header_at(data_offset(self.entry.capacity)).is_some()
     }
 
@@ -167,7 +177,7 @@ impl<'a> SegmentReader<'a> {
     /// segment is read to its end even if it is closed, because a further record there reveals an outdated identity.
     fn find_headers(&mut self, is_newest: bool) {
         let count = if self.entry.is_closed && !is_newest { self.entry.records } else { self.entry.capacity };
-        self.read_table(count);
+        self.read_id_table(count);
         if self.headers.len() == count as usize {
             return;
         }
@@ -186,14 +196,14 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    fn read_table(&mut self, count: u32) {
+    fn read_id_table(&mut self, count: u32) {
         let mut bytes = Vec::new();
         let length = self.image.length();
         for ordinal in (0..count).take_while(|ordinal| slot_offset(*ordinal) < length) {
             let slot = match self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut bytes) {
-                false => Slot::Unreadable,
-                true if bytes == blank_slot(self.nonce, &self.entry, ordinal) => Slot::Blank,
-                true => Slot::Written,
+                false => SlotState::Unreadable,
+                true if bytes == blank_slot(self.directory_id, &self.entry, ordinal) => SlotState::Blank,
+                true => SlotState::Written,
             };
             self.slots.push(slot);
             if let Some(header) = self.decode(SLOT_MAGIC, &bytes).filter(|header| header.ordinal == ordinal) {
@@ -218,7 +228,7 @@ impl<'a> SegmentReader<'a> {
     fn decode(&self, magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
         let header = Header::decode(magic, bytes)?;
         let entry = &self.entry;
-        let is_own = header.tag == entry.tag(self.nonce) && header.segment == entry.number;
+        let is_own = header.tag == entry.tag(self.directory_id) && header.segment == entry.number;
         let fits = header.ordinal < entry.capacity
             && header.offset >= data_offset(entry.capacity)
             && header.end() <= entry.size;
@@ -238,7 +248,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Replays the records below `end` that were durable. Others may have been dropped as torn, and must not reappear.
-    fn replay_durable(&mut self, end: u32, fold: &mut Fold<'_>) {
+    fn replay_durable(&mut self, end: u32, fold: &mut LogReplayer<'_>) {
         for (_, header) in self.headers.range(..end.min(self.durable)) {
             fold.replay(header, read_record(&mut self.image, header));
         }
@@ -246,13 +256,13 @@ impl<'a> SegmentReader<'a> {
 
     /// Replays the tail up to its first torn record, and returns whether all records before that one are identified.
     /// Adds the records up to the first unidentified one to `entry`.
-    fn replay_tail(&mut self, entry: &mut SegmentEntry, fold: &mut Fold<'_>, tail: &mut Tail) -> bool {
+    fn replay_tail(&mut self, entry: &mut SegmentEntry, fold: &mut LogReplayer<'_>, tail: &mut Tail) -> bool {
         let mut is_complete = true;
         for ordinal in entry.records..entry.capacity {
             let Some(&slot) = self.slots.get(ordinal as usize) else { return false };
             let header = self.headers.get(&ordinal).copied();
             let record = header.and_then(|header| read_record(&mut self.image, &header));
-            if record.is_none() && slot == Slot::Blank && ordinal >= self.durable {
+            if record.is_none() && slot == SlotState::Blank && ordinal >= self.durable {
                 tail.is_torn = self.has_broken_header || self.headers.range(ordinal..).next().is_some();
                 break;
             }
@@ -263,7 +273,7 @@ impl<'a> SegmentReader<'a> {
             if ordinal >= self.durable {
                 tail.unsynced.extend(record.clone().map(|record| (header, record)));
             }
-            if slot != Slot::Unreadable {
+            if slot != SlotState::Unreadable {
                 tail.unsealed.push(header);
             }
             if is_complete {
@@ -277,21 +287,20 @@ impl<'a> SegmentReader<'a> {
     /// The offset after the first `records` records, if the rest of the file can be used.
     fn next_offset(&self, records: u32) -> Option<u64> {
         let tail = self.entry.records..records;
-        let is_usable = self.image.length() == self.entry.size
-            && !self.image.has_read_errors()
-            && self.slots.len() == self.entry.capacity as usize
-            && self
-                .slots
-                .iter()
-                .zip(0..)
-                .all(|(slot, ordinal)| (*slot == Slot::Blank) == (ordinal >= records) || tail.contains(&ordinal));
+        let is_usable =
+            self.image.length() == self.entry.size
+                && !self.image.has_read_errors()
+                && self.slots.len() == self.entry.capacity as usize
+                && self.slots.iter().zip(0..).all(|(slot, ordinal)| {
+                    (*slot == SlotState::Blank) == (ordinal >= records) || tail.contains(&ordinal)
+                });
         let ends = self.headers.range(..records).map(|(_, header)| header.end());
         is_usable.then(|| ends.max().unwrap_or(data_offset(self.entry.capacity)))
     }
 }
 
 /// The record, if its payload is readable and matches its header.
-fn read_record(image: &mut Image<'_>, header: &Header) -> Option<Record> {
+fn read_record(image: &mut FileReader<'_>, header: &Header) -> Option<Record> {
     let mut payload = Vec::new();
     image.read(header.offset + HEADER_BYTES as u64, u64::from(header.length), &mut payload);
     header.with_payload(payload.into())

@@ -8,7 +8,7 @@
 
 use super::{
     Identity, Journal, JournalOptions, Recovered, Replay, SnapshotMeta, UnsealedDisk,
-    block::{self, BLOCK_BYTES, Block},
+    block::{self, BLOCK_BYTES, DecodedBlock},
     identity::{self, FILE_BYTES, StoredIdentity},
     segment::{HEADER_COPIES, SegmentHeader},
     snapshot,
@@ -38,7 +38,7 @@ impl<F: FnMut(Index, &Batch) -> bool> Replay for Prefix<F> {
 }
 
 fn stored_identity(disk: &mut dyn ReadDisk) -> Option<StoredIdentity> {
-    Some(identity::choose(&identity::read(disk).ok()?).ok()?.stored)
+    Some(identity::choose_valid_state(&identity::read(disk).ok()?).ok()?.stored)
 }
 
 /// Whether the snapshot that the identity names is gone, and a later one exists. The identity is then outdated.
@@ -47,13 +47,13 @@ pub(crate) fn is_snapshot_superseded(disk: &mut dyn ReadDisk) -> bool {
     let base = stored.snapshot.as_ref().map_or(FileId::Segment(1), snapshot::file_of);
     let is_later_snapshot = |&(file, bytes): &(FileId, u64)| {
         file > base.max(FileId::Snapshot(0))
-            && snapshot::describe(disk, file, bytes).is_some_and(|(_, meta)| is_finished(&meta))
+            && snapshot::describe(disk, file, bytes).is_some_and(|(_, meta)| is_snapshot_finished(&meta))
     };
     files.iter().all(|(file, _)| *file != base) && files.iter().any(is_later_snapshot)
 }
 
 /// Whether the snapshot ends with a short block. Only the last block can be short, so the snapshot is then complete.
-fn is_finished(meta: &SnapshotMeta) -> bool {
+fn is_snapshot_finished(meta: &SnapshotMeta) -> bool {
     !meta.length.is_multiple_of(meta.block.into())
 }
 
@@ -115,7 +115,7 @@ impl<D: ReadDisk> ReadDisk for PooledSnapshots<'_, D> {
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
         let own_read = self.disks[self.own].read(file, offset, length);
         let is_intact = |read: &Result<Vec<u8>, _>| {
-            read.as_ref().is_ok_and(|bytes| bytes.len() == length && snapshot::is_frame(bytes))
+            read.as_ref().is_ok_and(|bytes| bytes.len() == length && snapshot::is_intact_frame(bytes))
         };
         if !matches!(file, FileId::Snapshot(_)) || offset == 0 || is_intact(&own_read) {
             return own_read;
@@ -134,21 +134,21 @@ pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity
             FileId::Segment(_) => {
                 for copy in 0..HEADER_COPIES {
                     let read = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES);
-                    if let Ok(Block::Good(header)) = read.map(|bytes| SegmentHeader::decode(&bytes)) {
-                        owner = Some((header.node, header.nonce));
+                    if let Ok(DecodedBlock::Valid(header)) = read.map(|bytes| SegmentHeader::decode(&bytes)) {
+                        owner = Some((header.node, header.directory_id));
                     }
                 }
             }
             FileId::Snapshot(_) => {
                 let Some((writer, meta)) = snapshot::describe(disk, file, bytes) else { continue };
-                if *owner.get_or_insert(writer) == writer && (is_finished(&meta) || newest.is_none()) {
+                if *owner.get_or_insert(writer) == writer && (is_snapshot_finished(&meta) || newest.is_none()) {
                     newest = Some(meta);
                 }
             }
         }
     }
-    let (node, nonce) = owner?;
-    let identity = Identity::blank(node, nonce, genesis);
+    let (node, directory_id) = owner?;
+    let identity = Identity::blank(node, directory_id, genesis);
     let DiskAction::Create { head, .. } = identity::create(identity.clone(), newest) else {
         unreachable!("it creates a file")
     };

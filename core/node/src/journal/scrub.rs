@@ -22,7 +22,7 @@
 
 use super::{
     Journal, SnapshotMeta,
-    block::{self, BLOCK_BYTES, Block},
+    block::{self, BLOCK_BYTES, DecodedBlock},
     identity::{self, StoredIdentity},
     manifest::SegmentEntry,
     record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC},
@@ -52,7 +52,7 @@ const SNAPSHOT_RETRY_INTERVAL: Nanos = Nanos::secs(1);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Scrub {
     /// What the pass reads next; `None` between passes.
-    part: Option<Part>,
+    part: Option<ScrubPart>,
     read: Option<OpId>,
     bad_reads: u8,
     reads_snapshots_back: bool,
@@ -72,7 +72,7 @@ impl Scrub {
 
 /// The part of a file that one read checks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Part {
+enum ScrubPart {
     /// The identity file, with the generation that was durable when the read began.
     Identity(u64),
     /// Blocks from `first` on. `sum` is the checksum of the earlier ones.
@@ -97,19 +97,19 @@ enum Part {
     },
 }
 
-impl Part {
+impl ScrubPart {
     /// The file and the bytes to read.
     fn extent(&self) -> (FileId, Range<u64>) {
         match self {
-            Part::Identity(_) => (FileId::Identity, 0..identity::FILE_BYTES),
-            Part::Snapshot { meta, first, .. } => {
+            ScrubPart::Identity(_) => (FileId::Identity, 0..identity::FILE_BYTES),
+            ScrubPart::Snapshot { meta, first, .. } => {
                 (snapshot::file_of(meta), snapshot::extent_of_all(meta, &blocks_from(meta, *first)))
             }
-            Part::SegmentHeader(entry) => (entry.file(), 0..TABLE_OFFSET),
-            Part::Slots { entry, first, .. } => {
+            ScrubPart::SegmentHeader(entry) => (entry.file(), 0..TABLE_OFFSET),
+            ScrubPart::Slots { entry, first, .. } => {
                 (entry.file(), slot_offset(*first)..slot_offset(slots_end(entry).min(first + SLOTS_PER_READ)))
             }
-            Part::Records { entry, headers, .. } => {
+            ScrubPart::Records { entry, headers, .. } => {
                 let start = headers[0].offset;
                 let fitting = headers.iter().take_while(|header| header.end() <= start + SCRUB_BYTES);
                 (entry.file(), start..fitting.last().unwrap_or(&headers[0]).end())
@@ -118,11 +118,11 @@ impl Part {
     }
 
     /// The next part of a segment: the records of `headers`, or else the slots from `next` on.
-    fn of_segment(entry: SegmentEntry, headers: Vec<Header>, next: u32, hash: u64) -> Option<Part> {
+    fn of_segment(entry: SegmentEntry, headers: Vec<Header>, next: u32, hash: u64) -> Option<ScrubPart> {
         if headers.is_empty() {
-            return (next < slots_end(&entry)).then_some(Part::Slots { entry, first: next, hash });
+            return (next < slots_end(&entry)).then_some(ScrubPart::Slots { entry, first: next, hash });
         }
-        Some(Part::Records { entry, headers, next, hash })
+        Some(ScrubPart::Records { entry, headers, next, hash })
     }
 }
 
@@ -141,12 +141,12 @@ fn require(matches: bool) -> Result<(), Mismatch> {
 }
 
 impl Journal {
-    pub(crate) fn read_snapshots_back(&mut self) {
+    pub(crate) fn enable_snapshot_read_back(&mut self) {
         self.scrub.reads_snapshots_back = true;
     }
 
     pub(crate) fn begin_scrub(&mut self) {
-        self.scrub.part = Some(Part::Identity(0));
+        self.scrub.part = Some(ScrubPart::Identity(0));
     }
 
     pub(crate) fn is_scrubbing(&self) -> bool {
@@ -159,7 +159,7 @@ impl Journal {
             return None;
         }
         let generation = self.settled_generation();
-        if let Part::Identity(expected) = self.scrub.part.as_mut()? {
+        if let ScrubPart::Identity(expected) = self.scrub.part.as_mut()? {
             *expected = generation?;
         }
         let part = self.scrub.part.as_ref()?;
@@ -188,12 +188,13 @@ impl Journal {
     }
 
     /// Whether the file of `part` is still in use, or still prepared as the next segment.
-    fn is_current(&self, part: &Part) -> bool {
+    fn is_current(&self, part: &ScrubPart) -> bool {
         match part {
-            Part::SegmentHeader(entry) | Part::Slots { entry, .. } | Part::Records { entry, .. } => {
-                self.entry_of(entry.number).or(self.next_segment.as_ref()).is_some_and(|current| current.id == entry.id)
-            }
-            Part::Identity(_) | Part::Snapshot { .. } => self.is_in_use(part.extent().0),
+            ScrubPart::SegmentHeader(entry) | ScrubPart::Slots { entry, .. } | ScrubPart::Records { entry, .. } => self
+                .manifest_entry_of(entry.number)
+                .or(self.next_segment.as_ref())
+                .is_some_and(|current| current.id == entry.id),
+            ScrubPart::Identity(_) | ScrubPart::Snapshot { .. } => self.is_in_use(part.extent().0),
         }
     }
 
@@ -201,25 +202,25 @@ impl Journal {
         match file {
             FileId::Identity => true,
             FileId::Snapshot(_) => self.snapshot().map(snapshot::file_of) == Some(file),
-            FileId::Segment(number) => self.entry_of(number).is_some(),
+            FileId::Segment(number) => self.manifest_entry_of(number).is_some(),
         }
     }
 
-    fn entry_of(&self, number: u64) -> Option<&SegmentEntry> {
+    fn manifest_entry_of(&self, number: u64) -> Option<&SegmentEntry> {
         self.manifest.get(self.manifest.binary_search_by_key(&number, |entry| entry.number).ok()?)
     }
 
     /// The first part of the next file of a pass.
-    fn file_after(&self, file: FileId) -> Option<Part> {
+    fn file_after(&self, file: FileId) -> Option<ScrubPart> {
         let end = match (file, self.snapshot()) {
             (FileId::Identity, Some(&meta)) if meta.blocks() > 0 => {
-                return Some(Part::Snapshot { meta, first: 0, sum: 0 });
+                return Some(ScrubPart::Snapshot { meta, first: 0, sum: 0 });
             }
             (FileId::Segment(number), _) => self.manifest.partition_point(|entry| entry.number < number),
-            _ if self.next_segment.is_some() => return self.next_segment.map(Part::SegmentHeader),
+            _ if self.next_segment.is_some() => return self.next_segment.map(ScrubPart::SegmentHeader),
             _ => self.manifest.len(),
         };
-        self.manifest[..end].last().copied().map(Part::SegmentHeader)
+        self.manifest[..end].last().copied().map(ScrubPart::SegmentHeader)
     }
 
     /// Handles a completed disk operation. Returns false if it is not an operation of the scrubber, so that the rest of
@@ -231,7 +232,7 @@ impl Journal {
         let part = self.scrub.part.as_ref().expect("a read belongs to a pass");
         let (file, extent) = part.extent();
         if !self.is_current(part)
-            || matches!(part, Part::Identity(expected) if self.settled_generation() != Some(*expected))
+            || matches!(part, ScrubPart::Identity(expected) if self.settled_generation() != Some(*expected))
         {
             return true;
         }
@@ -252,7 +253,7 @@ impl Journal {
                 // The identity is repaired in place, so only another read shows whether the repair has worked.
                 let is_read_again = file == FileId::Identity && !self.scrub.corrupted.contains(&file);
                 self.repair(now, file, out);
-                is_read_again.then_some(Part::Identity(0))
+                is_read_again.then_some(ScrubPart::Identity(0))
             }
         };
         self.scrub.part = next_part.or_else(|| self.file_after(file));
@@ -261,37 +262,46 @@ impl Journal {
     }
 
     /// Checks the bytes of a part. Returns the next part of the same file.
-    fn check(&self, part: &Part, bytes: &Bytes) -> Result<Option<Part>, Mismatch> {
-        let nonce = self.identity().nonce;
+    fn check(&self, part: &ScrubPart, bytes: &Bytes) -> Result<Option<ScrubPart>, Mismatch> {
+        let directory_id = self.identity().directory_id;
         let start = part.extent().1.start;
         let slice = |extent: Range<u64>| bytes.slice((extent.start - start) as usize..(extent.end - start) as usize);
         let has_equal_blocks = || bytes.chunks(BLOCK_BYTES).all(|copy| bytes.starts_with(copy));
         match *part {
-            Part::Identity(generation) => {
-                let Block::Good(stored) = block::decode::<StoredIdentity>(identity::MAGIC, &bytes[..BLOCK_BYTES])
+            ScrubPart::Identity(generation) => {
+                let DecodedBlock::Valid(stored) =
+                    block::decode::<StoredIdentity>(identity::MAGIC, &bytes[..BLOCK_BYTES])
                 else {
                     return Err(Mismatch);
                 };
-                require((stored.generation, stored.identity.nonce) == (generation, nonce) && has_equal_blocks())?;
+                require(
+                    (stored.generation, stored.identity.directory_id) == (generation, directory_id)
+                        && has_equal_blocks(),
+                )?;
                 Ok(None)
             }
-            Part::Snapshot { meta, first, mut sum } => {
+            ScrubPart::Snapshot { meta, first, mut sum } => {
                 let blocks = blocks_from(&meta, first);
                 for number in blocks.clone() {
-                    let block = snapshot::unframe(&meta, number, &slice(snapshot::extent_of(&meta, number)));
+                    let block = snapshot::decode_frame(&meta, number, &slice(snapshot::extent_of(&meta, number)));
                     sum = checksum(sum, &block.ok_or(Mismatch)?);
                 }
                 require(blocks.end < meta.blocks() || sum == meta.checksum)?;
-                Ok((blocks.end < meta.blocks()).then_some(Part::Snapshot { meta, first: blocks.end, sum }))
+                Ok((blocks.end < meta.blocks()).then_some(ScrubPart::Snapshot { meta, first: blocks.end, sum }))
             }
-            Part::SegmentHeader(entry) => {
-                let Block::Good(header) = SegmentHeader::decode(&bytes[..BLOCK_BYTES]) else { return Err(Mismatch) };
-                require((header.nonce, header.entry.number, header.entry.id) == (nonce, entry.number, entry.id))?;
+            ScrubPart::SegmentHeader(entry) => {
+                let DecodedBlock::Valid(header) = SegmentHeader::decode(&bytes[..BLOCK_BYTES]) else {
+                    return Err(Mismatch);
+                };
+                require(
+                    (header.directory_id, header.entry.number, header.entry.id)
+                        == (directory_id, entry.number, entry.id),
+                )?;
                 require(has_equal_blocks() && (entry.records > 0 || entry.hash == header.entry.hash))?;
-                Ok(Part::of_segment(entry, Vec::new(), 0, header.entry.hash))
+                Ok(ScrubPart::of_segment(entry, Vec::new(), 0, header.entry.hash))
             }
-            Part::Slots { entry, first, hash } => self.check_slots(entry, first, hash, bytes),
-            Part::Records { entry, ref headers, next, hash } => {
+            ScrubPart::Slots { entry, first, hash } => self.check_slots(entry, first, hash, bytes),
+            ScrubPart::Records { entry, ref headers, next, hash } => {
                 let (read, rest) =
                     headers.split_at(headers.partition_point(|header| header.end() <= start + bytes.len() as u64));
                 for header in read {
@@ -299,7 +309,7 @@ impl Journal {
                     require(Header::decode(RECORD_MAGIC, &record) == Some(*header))?;
                     require(header.matches_payload(&record[HEADER_BYTES..][..header.length as usize]))?;
                 }
-                Ok(Part::of_segment(entry, rest.to_vec(), next, hash))
+                Ok(ScrubPart::of_segment(entry, rest.to_vec(), next, hash))
             }
         }
     }
@@ -310,13 +320,15 @@ impl Journal {
         let mut check = |entry: &SegmentEntry| {
             // The recovered tail may have no slots yet.
             let sealed = self.identity.stored.segments.iter().find(|sealed| sealed.number == entry.number);
-            let mut rest = Some(Part::SegmentHeader(SegmentEntry { is_closed: true, ..*sealed.unwrap_or(entry) }));
+            let mut rest = Some(ScrubPart::SegmentHeader(SegmentEntry { is_closed: true, ..*sealed.unwrap_or(entry) }));
             while let Some(part) = rest {
                 let (file, Range { start, end }) = part.extent();
                 let bytes = disk.read(file, start, (end - start) as usize).map_err(|_| Mismatch)?;
                 require(bytes.len() as u64 == end - start)?;
                 rest = match self.check(&part, &bytes.into())? {
-                    Some(Part::Records { entry, next, hash, .. }) => Part::of_segment(entry, Vec::new(), next, hash),
+                    Some(ScrubPart::Records { entry, next, hash, .. }) => {
+                        ScrubPart::of_segment(entry, Vec::new(), next, hash)
+                    }
                     rest => rest,
                 };
             }
@@ -331,16 +343,16 @@ impl Journal {
         first: u32,
         mut hash: u64,
         bytes: &[u8],
-    ) -> Result<Option<Part>, Mismatch> {
-        let nonce = self.identity().nonce;
+    ) -> Result<Option<ScrubPart>, Mismatch> {
+        let directory_id = self.identity().directory_id;
         let mut headers = Vec::<Header>::new();
         for (ordinal, slot) in (first..).zip(bytes.chunks(SLOT_BYTES)) {
             let is_sealed = ordinal < entry.records;
-            if !is_sealed && slot == blank_slot(nonce, &entry, ordinal) {
+            if !is_sealed && slot == blank_slot(directory_id, &entry, ordinal) {
                 continue;
             }
             let header = Header::decode(SLOT_MAGIC, slot).ok_or(Mismatch)?;
-            require((header.tag, header.segment, header.ordinal) == (entry.tag(nonce), entry.number, ordinal))?;
+            require((header.tag, header.segment, header.ordinal) == (entry.tag(directory_id), entry.number, ordinal))?;
             if is_sealed {
                 require(header.end() <= entry.size && headers.last().is_none_or(|last| last.end() <= header.offset))?;
                 hash = header.chain(hash);
@@ -349,7 +361,7 @@ impl Journal {
         }
         let next = first + (bytes.len() / SLOT_BYTES) as u32;
         require(next < entry.records || hash == entry.hash)?;
-        Ok(Part::of_segment(entry, headers, next, hash))
+        Ok(ScrubPart::of_segment(entry, headers, next, hash))
     }
 
     /// Starts a read after the write of a snapshot's blocks has completed, or checks the result of that read. Returns
@@ -363,7 +375,7 @@ impl Journal {
         }
         self.snapshots.complete_op(op);
         if let Some((meta, blocks)) = written
-            && !matches!(result, DiskResult::Read(bytes) if snapshot::are_frames(&meta, &blocks, bytes))
+            && !matches!(result, DiskResult::Read(bytes) if snapshot::are_intact_frames(&meta, &blocks, bytes))
         {
             if attempts < ATTEMPTS {
                 let read = self.read_device(snapshot::file_of(&meta), &snapshot::extent_of_all(&meta, &blocks), out);
@@ -372,11 +384,11 @@ impl Journal {
             } else {
                 self.record_corruption(snapshot::file_of(&meta), out);
                 self.abandon_snapshot(out);
-                self.snapshots.has_abandoned_snapshot = true;
+                self.snapshots.has_snapshot_failed = true;
                 self.scrub.next_snapshot_at = Some(now + SNAPSHOT_RETRY_INTERVAL);
             }
         }
-        self.proceed(now, out);
+        self.start_ready_operations(now, out);
         true
     }
 
@@ -389,7 +401,7 @@ impl Journal {
         if self.next_segment.take_if(|next| next.file() == file).is_some() {
             self.scrub.corrupted_count += 1;
             out.push(Output::Event(NodeEvent::Corrupted { file }));
-            self.proceed(now, out);
+            self.start_ready_operations(now, out);
         }
         if !self.is_in_use(file) {
             return;
@@ -428,7 +440,7 @@ impl Journal {
             FileId::Snapshot(index) => Some(applied.min(Index(index))),
             FileId::Segment(number) if number < newest => {
                 let lost = self.first_lost_tail().filter(|lost| lost.segment <= number);
-                Some(self.entry_of(number)?.highest_index.max(lost.map_or(Index(1), |lost| lost.through)))
+                Some(self.manifest_entry_of(number)?.highest_index.max(lost.map_or(Index(1), |lost| lost.through)))
             }
             FileId::Identity | FileId::Segment(_) => None,
         };
@@ -436,7 +448,7 @@ impl Journal {
     }
 
     /// How many corrupt files were found since the node started, and the files that are not repaired yet.
-    pub(crate) fn corruption(&self) -> (u64, &BTreeSet<FileId>) {
+    pub(crate) fn corruption_status(&self) -> (u64, &BTreeSet<FileId>) {
         (self.scrub.corrupted_count, &self.scrub.corrupted)
     }
 }

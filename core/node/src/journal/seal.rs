@@ -9,7 +9,7 @@
 use super::{
     JournalError,
     block::BLOCK_BYTES,
-    identity::{self, FILE_BYTES, choose},
+    identity::{self, FILE_BYTES, choose_valid_state},
 };
 use crate::interface::{DiskAction, DiskError, FileId, ReadDisk};
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ pub fn seal(disk: &mut dyn ReadDisk) -> Result<Option<DiskAction>, JournalError>
         return Ok(None);
     }
     image.resize(FILE_BYTES as usize, 0);
-    match choose(&image) {
+    match choose_valid_state(&image) {
         Ok(_) => replace_magic(&mut image, identity::MAGIC, MAGIC),
         Err(error) if error.is_identity_lost() => image[..MAGIC.len()].copy_from_slice(&MAGIC),
         Err(error) => return Err(error),

@@ -14,7 +14,7 @@
 //! segment only after its creation is durable.
 
 use super::{
-    block::{self, BLOCK_BYTES, Block},
+    block::{self, BLOCK_BYTES, DecodedBlock},
     manifest::SegmentEntry,
     record::SLOT_BYTES,
 };
@@ -49,21 +49,21 @@ pub(super) fn slot_offset(ordinal: u32) -> u64 {
     TABLE_OFFSET + u64::from(ordinal) * SLOT_BYTES as u64
 }
 
-pub(super) fn blank_slot(nonce: DataDirectoryId, entry: &SegmentEntry, ordinal: u32) -> [u8; SLOT_BYTES] {
+pub(super) fn blank_slot(directory_id: DataDirectoryId, entry: &SegmentEntry, ordinal: u32) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..4].copy_from_slice(&BLANK_MAGIC);
     slot[4..8].copy_from_slice(&ordinal.to_le_bytes());
     slot[8..16].copy_from_slice(&entry.number.to_le_bytes());
-    slot[16..32].copy_from_slice(&nonce.0.to_le_bytes());
+    slot[16..32].copy_from_slice(&directory_id.0.to_le_bytes());
     slot[32..40].copy_from_slice(&entry.id.to_le_bytes());
     slot
 }
 
 /// The segment number in the file's header, or 0 if neither copy of the header is readable.
-pub(super) fn number_of(bytes: &[u8]) -> u64 {
+pub(super) fn segment_number_of(bytes: &[u8]) -> u64 {
     let copies = bytes.chunks_exact(BLOCK_BYTES).take(HEADER_COPIES).map(SegmentHeader::decode);
     copies
-        .filter_map(|copy| if let Block::Good(header) = copy { Some(header.entry.number) } else { None })
+        .filter_map(|copy| if let DecodedBlock::Valid(header) = copy { Some(header.entry.number) } else { None })
         .max()
         .unwrap_or(0)
 }
@@ -72,7 +72,7 @@ pub(super) fn number_of(bytes: &[u8]) -> u64 {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct SegmentHeader {
     pub(super) node: NodeId,
-    pub(super) nonce: DataDirectoryId,
+    pub(super) directory_id: DataDirectoryId,
     /// The entry of this segment when it was empty.
     pub(super) entry: SegmentEntry,
     /// The final entries that the identity held when this segment was created.
@@ -85,7 +85,7 @@ impl SegmentHeader {
         let mut head = block::encode(MAGIC, self).repeat(HEADER_COPIES);
         head.reserve_exact(self.entry.capacity as usize * SLOT_BYTES);
         (0..self.entry.capacity)
-            .for_each(|ordinal| head.extend_from_slice(&blank_slot(self.nonce, &self.entry, ordinal)));
+            .for_each(|ordinal| head.extend_from_slice(&blank_slot(self.directory_id, &self.entry, ordinal)));
         let head = Bytes::from(head);
         let file = self.entry.file();
         match old.map(FileId::Segment) {
@@ -95,12 +95,12 @@ impl SegmentHeader {
     }
 
     /// Decodes one copy of the header.
-    pub(super) fn decode(bytes: &[u8]) -> Block<SegmentHeader> {
+    pub(super) fn decode(bytes: &[u8]) -> DecodedBlock<SegmentHeader> {
         block::decode(MAGIC, bytes)
     }
 }
 
 /// The size in bytes of a new segment that can hold a record of `bytes` bytes.
-pub(super) fn size_for(options: &JournalOptions, bytes: u64) -> u64 {
+pub(super) fn segment_size_for(options: &JournalOptions, bytes: u64) -> u64 {
     options.segment_bytes.max(data_offset(options.segment_records) + bytes)
 }

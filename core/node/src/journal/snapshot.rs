@@ -30,7 +30,7 @@
 
 use super::{
     Identity, Journal, Replay,
-    block::{BLOCK_BYTES, Block},
+    block::{BLOCK_BYTES, DecodedBlock},
     identity::StoredIdentity,
 };
 use crate::{
@@ -80,7 +80,7 @@ pub enum BlockRead {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Header {
     node: NodeId,
-    nonce: DataDirectoryId,
+    directory_id: DataDirectoryId,
     index: Index,
     /// The state hash and the log hash, for salvaging the snapshot if the identity is lost.
     hashes: (u64, u64),
@@ -119,8 +119,13 @@ impl SnapshotBuilder {
         op: Option<OpId>,
     ) -> (Self, DiskAction) {
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
-        let header =
-            Header { node: identity.node, nonce: identity.nonce, index, hashes: (state_hash, log_hash), block };
+        let header = Header {
+            node: identity.node,
+            directory_id: identity.directory_id,
+            index,
+            hashes: (state_hash, log_hash),
+            block,
+        };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
         let create = DiskAction::Create { file: file_of(&meta), size: BLOCK_BYTES as u64, head };
         let staged = Vec::new();
@@ -140,7 +145,7 @@ impl SnapshotBuilder {
             self.meta.length == full_blocks_bytes && data.len() <= self.meta.block as usize,
             "only the last block may be shorter than the block size, and none may be longer"
         );
-        self.staged.push((offset_of(&self.meta, self.blocks), frame(&self.meta, self.blocks, data)));
+        self.staged.push((offset_of(&self.meta, self.blocks), encode_frame(&self.meta, self.blocks, data)));
         self.meta.length += data.len() as u64;
         self.meta.checksum = checksum(self.meta.checksum, data);
         self.blocks += 1;
@@ -170,7 +175,7 @@ pub(super) struct Snapshots {
     pub(super) finalized: Option<SnapshotMeta>,
     /// Set when an unfinished snapshot is abandoned because the disk is full or faulty, and cleared when the caller has
     /// seen that.
-    pub(super) has_abandoned_snapshot: bool,
+    pub(super) has_snapshot_failed: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
     pub(super) are_removals_paused: bool,
@@ -238,7 +243,7 @@ impl Snapshots {
         let (_, meta, number) = self.reads.swap_remove(position);
         let errors = self.read_errors.remove(&(meta.index, number)).unwrap_or(0) + 1;
         let read = match result {
-            DiskResult::Read(bytes) => unframe(&meta, number, bytes).map_or(BlockRead::Corrupted, BlockRead::Done),
+            DiskResult::Read(bytes) => decode_frame(&meta, number, bytes).map_or(BlockRead::Corrupted, BlockRead::Done),
             DiskResult::Failed(_) if errors < READ_ERRORS_MAX => {
                 self.read_errors.insert((meta.index, number), errors);
                 BlockRead::Failed
@@ -255,7 +260,7 @@ impl Snapshots {
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(builder) = self.builder.take_if(|builder| builder.op == Some(op)) {
             self.to_remove.push_back(file_of(&builder.meta));
-            self.has_abandoned_snapshot = true;
+            self.has_snapshot_failed = true;
             return true;
         }
         let Some(position) = self.obsolete_ops.iter().position(|(obsolete_op, _)| *obsolete_op == op) else {
@@ -304,17 +309,17 @@ impl Journal {
 
     /// Whether snapshots can be written now.
     pub fn can_write_snapshots(&self) -> bool {
-        self.ready() && self.may_create() && self.scrub.next_snapshot_at.is_none()
+        self.is_ready() && self.may_create_files() && self.scrub.next_snapshot_at.is_none()
     }
 
     /// Whether a new snapshot is unlikely to reach the disk.
-    pub fn lacks_storage(&self) -> bool {
-        self.is_blocked() || self.full_since().is_some() || self.scrub.next_snapshot_at.is_some()
+    pub fn is_storage_unavailable(&self) -> bool {
+        self.is_blocked() || self.disk_full_since().is_some() || self.scrub.next_snapshot_at.is_some()
     }
 
     /// Whether a snapshot was abandoned because the disk is full or faulty. Each abandoned snapshot is reported once.
-    pub fn take_abandoned_snapshot(&mut self) -> bool {
-        core::mem::take(&mut self.snapshots.has_abandoned_snapshot)
+    pub fn take_snapshot_failure(&mut self) -> bool {
+        core::mem::take(&mut self.snapshots.has_snapshot_failed)
     }
 
     /// The valid snapshot, unless it is corrupt.
@@ -323,14 +328,14 @@ impl Journal {
     }
 
     /// The index of the snapshot that is being written.
-    pub fn partial_index(&self) -> Option<Index> {
+    pub fn partial_snapshot_index(&self) -> Option<Index> {
         self.snapshots.builder.as_ref().map(|builder| builder.meta.index)
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
     /// The file of the snapshot that the identity lists is overwritten only if that snapshot is corrupt. `hashes` are
     /// the state hash and the log hash.
-    pub fn build_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
+    pub fn start_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|meta| meta.index < index), "a snapshot is only replaced by a newer one");
         let stored_meta = self.identity.stored.snapshot;
@@ -343,7 +348,7 @@ impl Journal {
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
         out.push(Output::Disk { op, action: create });
         self.snapshots.builder = Some(builder);
-        self.remove_obsolete(out);
+        self.remove_obsolete_files(out);
     }
 
     /// Whether the snapshot being written is ready for its next write, or for its metadata.
@@ -425,7 +430,7 @@ impl Journal {
         let file = file_of(&builder.meta);
         self.snapshots.obsolete_ops.extend(builder.op.map(|op| (op, file)));
         self.snapshots.to_remove.push_back(file);
-        self.remove_obsolete(out);
+        self.remove_obsolete_files(out);
     }
 
     /// Whether a snapshot is being finalized.
@@ -434,7 +439,7 @@ impl Journal {
     }
 
     /// The snapshot that has just become valid. Each snapshot is returned only once.
-    pub fn take_finalized(&mut self) -> Option<SnapshotMeta> {
+    pub fn take_finalized_snapshot(&mut self) -> Option<SnapshotMeta> {
         self.snapshots.finalized.take()
     }
 
@@ -445,7 +450,7 @@ impl Journal {
         {
             let extent = extent_of_all(&builder.meta, &blocks);
             builder.pipeline.observe(blocks.count(), now.since(since), Nanos::ZERO);
-            self.measure_write(extent.end - extent.start, now.since(since));
+            self.record_write_time(extent.end - extent.start, now.since(since));
         }
         let meta_change = self.snapshots.builder.as_ref().and_then(|builder| builder.meta_change);
         if meta_change.is_some_and(|change| self.identity.is_durable(change)) {
@@ -458,14 +463,14 @@ impl Journal {
             self.locations.forget_up_to(builder.meta.index);
             self.snapshots.to_remove.extend(builder.replaced_file);
         }
-        if let Some(meta) = self.snapshots.current.filter(|_| self.ready()) {
+        if let Some(meta) = self.snapshots.current.filter(|_| self.is_ready()) {
             self.drop_segments(meta.index);
             let oldest = self.identity.durable.oldest_segment;
             let obsolete_count = self.manifest.partition_point(|entry| entry.number < oldest);
             let segments = self.manifest.drain(..obsolete_count).map(|entry| entry.number).collect();
             self.snapshots.release_segments(segments, self.spares_max(&meta));
         }
-        self.remove_obsolete(out);
+        self.remove_obsolete_files(out);
     }
 
     /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Unlike a new
@@ -481,8 +486,8 @@ impl Journal {
     }
 
     /// Removes obsolete files, one at a time.
-    fn remove_obsolete(&mut self, out: &mut Vec<Output>) {
-        if !self.ready() || !self.snapshots.obsolete_ops.is_empty() || self.snapshots.are_removals_paused {
+    fn remove_obsolete_files(&mut self, out: &mut Vec<Output>) {
+        if !self.is_ready() || !self.snapshots.obsolete_ops.is_empty() || self.snapshots.are_removals_paused {
             return;
         }
         if let Some(file) = self.snapshots.to_remove.pop_front() {
@@ -512,7 +517,7 @@ impl Journal {
         audit::compare("leaked file", files.iter().find(is_leaked), None)?;
         let spares_max = snapshots.current.as_ref().map_or(usize::MAX, |meta| self.spares_max(meta));
         audit::require(snapshots.spares.len() <= spares_max, "too many files are kept for reuse")?;
-        let may_remove = self.ready() && snapshots.obsolete_ops.is_empty() && !snapshots.are_removals_paused;
+        let may_remove = self.is_ready() && snapshots.obsolete_ops.is_empty() && !snapshots.are_removals_paused;
         audit::require(!may_remove || snapshots.to_remove.is_empty(), "an obsolete file is not being removed")
     }
 
@@ -538,7 +543,7 @@ impl Journal {
     }
 
     /// Takes the next finished block read: the snapshot, the block's number, and the result.
-    pub fn take_read(&mut self) -> Option<(SnapshotMeta, u64, BlockRead)> {
+    pub fn take_block_read(&mut self) -> Option<(SnapshotMeta, u64, BlockRead)> {
         self.snapshots.finished_reads.pop_front()
     }
 }
@@ -563,14 +568,14 @@ pub(super) fn extent_of_all(meta: &SnapshotMeta, blocks: &Range<u64>) -> Range<u
 }
 
 /// Whether `bytes` are exactly these blocks, and are intact.
-pub(super) fn are_frames(meta: &SnapshotMeta, blocks: &Range<u64>, bytes: &Bytes) -> bool {
+pub(super) fn are_intact_frames(meta: &SnapshotMeta, blocks: &Range<u64>, bytes: &Bytes) -> bool {
     let frames = bytes.chunks(FRAME_HEADER_BYTES + meta.block as usize).map(|frame| bytes.slice_ref(frame));
     frames.len() == blocks.clone().count()
-        && blocks.clone().zip(frames).all(|(number, frame)| unframe(meta, number, &frame).is_some())
+        && blocks.clone().zip(frames).all(|(number, frame)| decode_frame(meta, number, &frame).is_some())
 }
 
 /// Adds the header that identifies a block.
-fn frame(meta: &SnapshotMeta, number: u64, data: &[u8]) -> Bytes {
+fn encode_frame(meta: &SnapshotMeta, number: u64, data: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES + data.len());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&(number as u32).to_le_bytes());
@@ -582,14 +587,14 @@ fn frame(meta: &SnapshotMeta, number: u64, data: &[u8]) -> Bytes {
 }
 
 /// Whether `bytes` are a block with the right checksum.
-pub(super) fn is_frame(bytes: &[u8]) -> bool {
+pub(super) fn is_intact_frame(bytes: &[u8]) -> bool {
     bytes.len() > FRAME_HEADER_BYTES && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
 }
 
 /// The content of a block, if the block is intact and has the expected number and index.
-pub(super) fn unframe(meta: &SnapshotMeta, number: u64, bytes: &Bytes) -> Option<Bytes> {
+pub(super) fn decode_frame(meta: &SnapshotMeta, number: u64, bytes: &Bytes) -> Option<Bytes> {
     let is_intact = bytes.len() == FRAME_HEADER_BYTES + meta.bytes_of(number)
-        && is_frame(bytes)
+        && is_intact_frame(bytes)
         && bytes[4..8] == (number as u32).to_le_bytes()
         && bytes[8..16] == meta.index.0.to_le_bytes();
     is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))
@@ -602,7 +607,9 @@ pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, meta: &SnapshotMeta, replay
     for number in 0..meta.blocks() {
         let length = FRAME_HEADER_BYTES + meta.bytes_of(number);
         let read: Result<Vec<u8>, DiskError> = disk.read(file_of(meta), offset_of(meta, number), length);
-        let Some(block) = read.ok().and_then(|bytes| unframe(meta, number, &Bytes::from(bytes))) else { return false };
+        let Some(block) = read.ok().and_then(|bytes| decode_frame(meta, number, &Bytes::from(bytes))) else {
+            return false;
+        };
         sum = checksum(sum, &block);
         if !replay.block(&block) {
             return false;
@@ -619,16 +626,19 @@ pub(super) fn describe(
     bytes: u64,
 ) -> Option<((NodeId, DataDirectoryId), SnapshotMeta)> {
     let header = super::block::decode(MAGIC, &disk.read(file, 0, BLOCK_BYTES).ok()?);
-    let Block::Good(Header { node, nonce, index, hashes: (state_hash, log_hash), block }) = header else { return None };
+    let DecodedBlock::Valid(Header { node, directory_id, index, hashes: (state_hash, log_hash), block }) = header
+    else {
+        return None;
+    };
     let mut meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
     let frame_bytes = FRAME_HEADER_BYTES + block.min(SNAPSHOT_BLOCK_MAX) as usize;
     for offset in (BLOCK_BYTES as u64..bytes).step_by(frame_bytes) {
         let read = disk.read(file, offset, frame_bytes.min((bytes - offset) as usize));
-        let Some(frame) = read.ok().filter(|frame| is_frame(frame)) else { break };
+        let Some(frame) = read.ok().filter(|frame| is_intact_frame(frame)) else { break };
         meta.length += (frame.len() - FRAME_HEADER_BYTES) as u64;
         meta.checksum = checksum(meta.checksum, &frame[FRAME_HEADER_BYTES..]);
     }
-    Some(((node, nonce), meta))
+    Some(((node, directory_id), meta))
 }
 
 #[cfg(test)]
@@ -645,7 +655,7 @@ mod tests {
             snapshots.finished_reads.pop_front().unwrap().2
         };
         let error = DiskResult::Failed(DiskError::Io);
-        let first = DiskResult::Read(frame(&meta, 0, &[7; 64]));
+        let first = DiskResult::Read(encode_frame(&meta, 0, &[7; 64]));
         for number in [0, 0, 1, 1] {
             assert_eq!(read(number, &error), BlockRead::Failed, "each block has its own count");
         }

@@ -38,13 +38,13 @@ impl Journal {
 
     /// Holds the log while it is at its limit and space is being freed, provided that the caller `may_wait` for that.
     #[inline]
-    pub(crate) fn limit_log(&mut self, now: Time, may_wait: bool, out: &mut Vec<Output>) {
+    pub(crate) fn enforce_log_limit(&mut self, now: Time, may_wait: bool, out: &mut Vec<Output>) {
         let Snapshots { builder, obsolete_ops, to_remove, .. } = &self.snapshots;
         let bytes = || self.log_bytes().saturating_add(to_remove.len() as u64 * self.options.segment_bytes);
         let frees_space = builder.is_some() || !obsolete_ops.is_empty();
         let is_held = may_wait && frees_space && self.options.log_bytes.is_some_and(|limit| bytes() >= limit);
         if core::mem::replace(&mut self.snapshots.is_log_held, is_held) && !is_held {
-            self.proceed(now, out);
+            self.start_ready_operations(now, out);
         }
     }
 

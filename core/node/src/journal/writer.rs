@@ -7,9 +7,9 @@
 use super::{
     Journal,
     manifest::{self, LostTail, SegmentEntry},
-    record::{ALIGN, HEADER_BYTES, Header, Kind, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC, footprint},
+    record::{ALIGN, HEADER_BYTES, Header, RECORD_MAGIC, Record, RecordKind, SLOT_BYTES, SLOT_MAGIC, footprint},
     recovery::Tail,
-    segment::{SegmentHeader, data_offset, size_for, slot_offset},
+    segment::{SegmentHeader, data_offset, segment_size_for, slot_offset},
 };
 use crate::{
     ids::{Digest, Index, OpId, View},
@@ -58,7 +58,7 @@ pub(super) struct Cursor {
 
 /// A segment file that is being created.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Creation {
+pub(super) struct SegmentCreation {
     pub(super) op: OpId,
     pub(super) since: Time,
     segment: SegmentEntry,
@@ -68,7 +68,7 @@ pub(super) struct Creation {
 
 /// A group commit in progress: one write to the current segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Round {
+pub(super) struct GroupCommit {
     pub(super) op: OpId,
     pub(super) since: Time,
     pub(super) file: FileId,
@@ -97,7 +97,7 @@ enum Chunk {
     ZeroCopy(Bytes),
 }
 
-impl Creation {
+impl SegmentCreation {
     pub(super) fn file(&self) -> FileId {
         self.segment.file()
     }
@@ -124,9 +124,9 @@ impl Tail {
     pub(super) fn writes(self) -> Vec<DiskAction> {
         let (headers, records): (Vec<Header>, Vec<Record>) = self.unsynced.into_iter().unzip();
         let mut slots = WriteBuilder::with_capacity_for(self.unsealed.len(), &[]);
-        self.unsealed.chunk_by(|header, next| header.ordinal + 1 == next.ordinal).for_each(|run| slots.slots(run));
+        self.unsealed.chunk_by(|header, next| header.ordinal + 1 == next.ordinal).for_each(|run| slots.add_slots(run));
         let mut bodies = WriteBuilder::with_capacity_for(0, &records);
-        headers.chunks(1).zip(records.chunks(1)).for_each(|(header, record)| bodies.records(header, record));
+        headers.chunks(1).zip(records.chunks(1)).for_each(|(header, record)| bodies.add_records(header, record));
         let writes = [(slots, self.unsealed.first()), (bodies, headers.first())];
         writes.into_iter().filter_map(|(chunks, first)| Some(chunks.write(FileId::Segment(first?.segment)))).collect()
     }
@@ -134,7 +134,7 @@ impl Tail {
 
 impl Journal {
     /// Starts every disk operation that is ready, except rounds, which wait for the end of the driver's loop iteration.
-    pub(super) fn proceed(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn start_ready_operations(&mut self, now: Time, out: &mut Vec<Output>) {
         match self.stage {
             WriterStage::Unstarted if self.opening_writes.is_empty() => {
                 self.stage = WriterStage::Rolling { since: now }
@@ -147,18 +147,18 @@ impl Journal {
             _ => {}
         }
         if self.stage == WriterStage::Running {
-            if self.next_segment.is_none() && (self.wants_roll || self.cursor().is_past_half(self.segment())) {
+            if self.next_segment.is_none() && (self.wants_new_segment || self.cursor().is_past_half(self.segment())) {
                 self.create_next_segment(now, 0, out);
-            } else if self.wants_roll {
+            } else if self.wants_new_segment {
                 self.stage = WriterStage::Rolling { since: now };
             }
         }
         if let WriterStage::Rolling { .. } = self.stage {
-            self.roll(now, out);
+            self.roll_segment(now, out);
         }
         self.proceed_with_snapshot(now, out);
         if self.may_write_identity() && self.identity.wants_update() {
-            self.identity.stored.segments = manifest::listed(&self.manifest).to_vec();
+            self.identity.stored.segments = manifest::listed_segments(&self.manifest).to_vec();
             let op = self.next_op();
             self.identity.start(now, op, out);
         }
@@ -191,7 +191,7 @@ impl Journal {
         let headers = Vec::new();
         let slots = Vec::new();
         out.push(Output::Disk { op, action });
-        self.round = Some(Round {
+        self.round = Some(GroupCommit {
             op,
             since: now,
             file,
@@ -207,21 +207,21 @@ impl Journal {
 
     /// Moves on to a new segment as soon as its file exists, so that a snapshot can replace the current one.
     pub fn close_segment(&mut self, now: Time, out: &mut Vec<Output>) {
-        self.wants_roll = true;
-        self.proceed(now, out);
+        self.wants_new_segment = true;
+        self.start_ready_operations(now, out);
     }
 
     /// Records the tail as lost, because a record that recovery dropped as torn turns out to have been acknowledged. As
     /// after any lost tail, later records go to a new segment. Returns false, and does nothing, if the writer is not in
     /// the stage `Running`.
-    pub(crate) fn lose_tail(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
+    pub(crate) fn mark_tail_lost(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
         if self.stage != WriterStage::Running {
             return false;
         }
         self.identity.stored.lost_tail = Some(LostTail { segment: self.segment().number, through: Index::MAX });
         self.identity.record_change();
         self.stage = WriterStage::Rolling { since: now };
-        self.proceed(now, out);
+        self.start_ready_operations(now, out);
         true
     }
 
@@ -232,37 +232,38 @@ impl Journal {
             self.stage = WriterStage::Closed;
             self.segment_mut().is_closed = true;
             self.identity.record_change();
-            self.proceed(now, out);
+            self.start_ready_operations(now, out);
         }
         self.identity.waiting_since().is_none()
     }
 
     /// Creates the next segment, large enough for a record of `bytes` bytes, unless the creation has to wait.
     fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
-        if self.creation.is_some() || !self.may_create() || self.snapshots.is_log_held {
+        if self.creation.is_some() || !self.may_create_files() || self.snapshots.is_log_held {
             return;
         }
-        let mut earlier = manifest::listed(&self.manifest).to_vec();
+        let mut earlier = manifest::listed_segments(&self.manifest).to_vec();
         let segment = SegmentEntry {
             number: earlier.pop().map_or(1, |current| current.number + 1),
             created: self.identity.durable.generation,
             id: hash_words([self.seed, self.identity.durable.generation, self.last_op]),
             capacity: self.options.segment_records,
-            size: size_for(&self.options, bytes),
+            size: segment_size_for(&self.options, bytes),
             ..SegmentEntry::default()
         };
         let old = if self.has_standard_size(&segment) { self.snapshots.spares.pop_front() } else { None };
         let op = self.next_op();
         let identity = self.identity();
-        let header = SegmentHeader { node: identity.node, nonce: identity.nonce, entry: segment, earlier };
+        let header =
+            SegmentHeader { node: identity.node, directory_id: identity.directory_id, entry: segment, earlier };
         out.push(Output::Disk { op, action: header.create(old) });
         self.next_segment = None;
-        self.creation = Some(Creation { op, since: now, segment, old });
+        self.creation = Some(SegmentCreation { op, since: now, segment, old });
     }
 
     /// Whether a segment has the standard size, so that its file can be reused.
     fn has_standard_size(&self, segment: &SegmentEntry) -> bool {
-        segment.size == size_for(&self.options, 0)
+        segment.size == segment_size_for(&self.options, 0)
     }
 
     /// Handles the completed creation of a segment file.
@@ -273,19 +274,19 @@ impl Journal {
 
     /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
     /// segment is used if it can hold the first staged record (the oldest one that waits for a round).
-    fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn roll_segment(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, Record::footprint);
         let next = self.next_segment.filter(|next| Cursor::start_of(next).has_capacity(next, 1, bytes));
         if next.is_none() {
             self.create_next_segment(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
-            self.write_round(now, 0, out);
+            self.write_group_commit(now, 0, out);
         }
         let Some(next) = next.filter(|_| self.round.is_none()) else { return };
         if self.cursor.is_some() {
             self.segment_mut().is_closed = true;
-            if self.has_standard_size(self.segment()) && !self.wants_roll {
+            if self.has_standard_size(self.segment()) && !self.wants_new_segment {
                 self.snapshots.reusable.push_back(self.segment().number);
             }
         }
@@ -293,12 +294,12 @@ impl Journal {
         self.manifest.push(SegmentEntry { highest_index, ..next });
         self.cursor = Some(Cursor::start_of(&next));
         self.next_segment = None;
-        self.wants_roll = false;
+        self.wants_new_segment = false;
         self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
     /// Whether [`Journal::flush`] would start a round. Commit index records alone do not cause a round.
-    pub(super) fn wants_round(&self) -> bool {
+    pub(super) fn wants_group_commit(&self) -> bool {
         let must_seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
         let has_urgent_work = self.last_urgent > self.submitted || must_seal_now;
         has_urgent_work
@@ -308,7 +309,7 @@ impl Journal {
     }
 
     /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.
-    pub(super) fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn begin_group_commit(&mut self, now: Time, out: &mut Vec<Output>) {
         let mut fitting_count = 0;
         let mut bytes = 0;
         for record in &self.staged {
@@ -320,14 +321,14 @@ impl Journal {
         }
         if fitting_count == 0 && !self.staged.is_empty() {
             self.stage = WriterStage::Rolling { since: now };
-            self.proceed(now, out);
+            self.start_ready_operations(now, out);
         } else {
-            self.write_round(now, fitting_count, out);
+            self.write_group_commit(now, fitting_count, out);
         }
     }
 
     /// Writes the first `count` staged records, and the unwritten slots of earlier rounds if they are due.
-    fn write_round(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
+    fn write_group_commit(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
         assert!(self.round.is_none(), "one round at a time");
         let mut staged = core::mem::take(&mut self.staged);
         let round_records = &staged[..count];
@@ -335,8 +336,8 @@ impl Journal {
         let slots = if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
         let mut chunks = WriteBuilder::with_capacity_for(slots.len(), round_records);
-        chunks.slots(&slots);
-        chunks.records(&headers, round_records);
+        chunks.add_slots(&slots);
+        chunks.add_records(&headers, round_records);
         let bytes = round_records.iter().map(|record| record.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
@@ -347,8 +348,17 @@ impl Journal {
         out.push(Output::Disk { op, action: chunks.write(file) });
         let records = count as u64;
         let snapshot_bytes_ahead = self.snapshots.bytes_in_progress();
-        self.round =
-            Some(Round { op, since: now, file, records, sealed_records, bytes, snapshot_bytes_ahead, headers, slots });
+        self.round = Some(GroupCommit {
+            op,
+            since: now,
+            file,
+            records,
+            sealed_records,
+            bytes,
+            snapshot_bytes_ahead,
+            headers,
+            slots,
+        });
         self.deferred_since = None;
     }
 
@@ -366,7 +376,7 @@ impl Journal {
         let identity = &self.identity.stored.identity;
         let Cursor { ordinal, offset } = self.cursor();
         let mut next = Header {
-            tag: self.segment().tag(identity.nonce),
+            tag: self.segment().tag(identity.directory_id),
             segment: self.segment().number,
             offset,
             ordinal,
@@ -374,7 +384,7 @@ impl Journal {
             generation: self.identity.durable.generation,
             length: 0,
             promised: identity.promised,
-            kind: Kind::CommitIndex,
+            kind: RecordKind::CommitIndex,
             view: View::ZERO,
             index: Index::ZERO,
             digest: Digest(0),
@@ -392,10 +402,10 @@ impl Journal {
     }
 
     /// Handles the completion of a round: its records are durable.
-    pub(super) fn complete_round(&mut self, now: Time) {
+    pub(super) fn complete_group_commit(&mut self, now: Time) {
         let round = self.round.take().expect("a round is under way");
         self.last_sync = now.since(round.since);
-        self.measure_write(round.bytes as u64, self.last_sync);
+        self.record_write_time(round.bytes as u64, self.last_sync);
         self.sealed = round.sealed_records;
         self.synced += round.records;
         round.slots.iter().for_each(|header| self.segment_mut().push(header));
@@ -414,7 +424,7 @@ impl Journal {
     }
 
     /// Bytes of the records in the current round.
-    pub(super) fn round_bytes(&self) -> usize {
+    pub(super) fn group_commit_bytes(&self) -> usize {
         self.round.as_ref().map_or(0, |round| round.bytes)
     }
 
@@ -439,7 +449,7 @@ impl WriteBuilder {
     }
 
     /// Adds the slots of consecutive records.
-    fn slots(&mut self, headers: &[Header]) {
+    fn add_slots(&mut self, headers: &[Header]) {
         let Some(first) = headers.first() else { return };
         let from = self.buffer.len();
         for header in headers {
@@ -449,7 +459,7 @@ impl WriteBuilder {
         self.chunks.push((slot_offset(first.ordinal), Chunk::Buffered { from, to: self.buffer.len() }));
     }
 
-    fn records(&mut self, headers: &[Header], records: &[Record]) {
+    fn add_records(&mut self, headers: &[Header], records: &[Record]) {
         let Some(first) = headers.first() else { return };
         let mut from = self.buffer.len();
         let mut offset = first.offset;

@@ -89,7 +89,7 @@ impl Gate {
             },
             leader: status.leader.filter(|leader| status.reachable.contains(leader)),
             revision: status.revision,
-            last: status.last,
+            last: status.last_index,
             forks: forks.into_iter().collect(),
             expected,
         }

@@ -35,7 +35,7 @@ pub struct Metadata {
     pub founded_at: Option<UnixTime>,
     /// Whether the previous start had `--force-new-cluster`.
     pub was_forced: bool,
-    /// Only reasons without a [mark](Quarantine::mark).
+    /// Only reasons without a [mark](Quarantine::marker_incarnation).
     pub quarantine: Option<Quarantine>,
     /// The cluster that an operator has decided against, by lifting a quarantine.
     pub dismissed: Option<ClusterId>,
@@ -102,7 +102,7 @@ impl Metadata {
     /// Whether this member yields to an older cluster. The limits keep unauthenticated peers from stopping a cluster
     /// that is in use.
     pub(super) fn yields_to_older_cluster(&self, identity: &Identity, now: UnixTime) -> bool {
-        let is_alone = identity.entered.as_ref().is_none_or(|epoch| epoch.draft.members.len() == 1);
+        let is_alone = identity.entered.as_ref().is_none_or(|epoch| epoch.spec.members.len() == 1);
         self.founded_at.is_some_and(|founded_at| match &identity.bootstrapped {
             None => true,
             Some((_, disks)) => {
@@ -126,7 +126,7 @@ impl Metadata {
         self.yields_to_older_cluster(identity, now)
             && !self.ancestry.has_other_token_than(&other.ancestry)
             && ![None, cluster, self.dismissed].contains(&other.cluster)
-            && *disk != identity.nonce
+            && *disk != identity.directory_id
             && (expected.shares_peer_with(own) || is_called_by_name)
             && (cluster.is_none() || expected.name == own.name)
     }

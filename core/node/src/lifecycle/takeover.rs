@@ -81,8 +81,8 @@ impl<S: Service> Survivor<S> {
     ) -> Result<Self, RecoveryError> {
         let identity = disk.identity.clone();
         let last = disk.last();
-        let written = disk.written();
-        let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.draft.clone()).ok());
+        let written = disk.last_write_time();
+        let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.spec.clone()).ok());
         let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
         let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
         // Peers repair a corrupt log, and complete a bootstrap. Nobody does that for the only member.
@@ -117,7 +117,7 @@ impl<S: Service> Survivor<S> {
             last,
             ..Handshake::default()
         };
-        let disk = (cluster, identity.nonce);
+        let disk = (cluster, identity.directory_id);
         let latest = epoch.configuration.spec().clone();
         Ok(Self {
             handshake,

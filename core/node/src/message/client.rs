@@ -196,7 +196,7 @@ impl Admin {
     }
 
     /// Wraps this request in a [`Body::Relay`], so that the member `to` handles it, whichever member receives it.
-    pub fn at(self, to: NodeId) -> Body {
+    pub fn relay_to(self, to: NodeId) -> Body {
         Body::Relay { to, request: Box::new(self) }
     }
 }
@@ -217,7 +217,7 @@ impl ClientRequest {
     /// Returns this request with its caller replaced.
     #[inline]
     #[must_use]
-    pub fn by(self, caller: Caller) -> Self {
+    pub fn with_caller(self, caller: Caller) -> Self {
         Self { caller, ..self }
     }
 

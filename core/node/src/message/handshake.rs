@@ -109,7 +109,7 @@ pub enum Quarantine {
 impl Quarantine {
     /// The special incarnation that records this quarantine in the identity file, if the quarantine is permanent.
     /// `None` if an operator can lift it.
-    pub fn mark(&self) -> Option<Incarnation> {
+    pub fn marker_incarnation(&self) -> Option<Incarnation> {
         match self {
             Self::OldCopy => Some(Incarnation::RETIRED),
             Self::Forked => Some(Incarnation::FORKED),
@@ -117,9 +117,9 @@ impl Quarantine {
         }
     }
 
-    /// The inverse of [`Quarantine::mark`].
-    pub fn of_mark(incarnation: Incarnation) -> Option<Self> {
-        [Self::OldCopy, Self::Forked].into_iter().find(|reason| reason.mark() == Some(incarnation))
+    /// The inverse of [`Quarantine::marker_incarnation`].
+    pub fn from_marker_incarnation(incarnation: Incarnation) -> Option<Self> {
+        [Self::OldCopy, Self::Forked].into_iter().find(|reason| reason.marker_incarnation() == Some(incarnation))
     }
 }
 

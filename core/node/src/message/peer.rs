@@ -23,7 +23,7 @@ pub enum PeerMessage<P = Batch> {
     /// incarnation.
     Hello(Box<Hello>),
     /// The sender rejects a link to the node with this data directory and incarnation.
-    Refused { nonce: DataDirectoryId, incarnation: Incarnation, why: LinkRejection },
+    Refused { directory_id: DataDirectoryId, incarnation: Incarnation, reason: LinkRejection },
     /// Pre-vote: asks whether the receiver would promise `view`. Changes no state.
     PreVote {
         /// The view for which the sender will be a candidate if the pre-vote succeeds.
@@ -121,7 +121,7 @@ pub enum PeerMessage<P = Batch> {
         /// From the request.
         nonce: (Incarnation, u64),
         /// The sender's view and commit index, if it is the leader and has begun to accept requests.
-        leading: Option<Box<(View, Index)>>,
+        leader_state: Option<Box<(View, Index)>>,
         /// Indexes and batches.
         entries: Vec<(Index, P)>,
     },
@@ -159,7 +159,7 @@ pub enum PeerMessage<P = Batch> {
         /// From the request.
         nonce: (Incarnation, u64),
         /// The highest index that the sender has accepted or knows to be chosen.
-        high: Index,
+        highest_index: Index,
         /// Everything up to here is chosen.
         commit_index: Index,
         /// The highest view that the sender has promised.
@@ -385,7 +385,7 @@ pub enum ForwardOutcome {
         /// The digest of their batch.
         digest: Digest,
         /// The position that the first of these commands has in the proposed batch.
-        at: u32,
+        batch_position: u32,
         /// The position that the same command had in the `Forward` message.
         first: u32,
         /// Number of consecutive commands.
@@ -399,7 +399,7 @@ pub enum ForwardOutcome {
     /// A large `Forward` has arrived, so it no longer counts against the follower's send window.
     Received,
     /// The service has not [admitted](crate::service::Service::admit) some of the commands. They are never executed.
-    Invalid { first: u32, count: u32, why: Box<str> },
+    Invalid { first: u32, count: u32, reason: Box<str> },
 }
 
 impl ForwardOutcome {
@@ -521,7 +521,9 @@ impl<P> PeerMessage<P> {
             PeerMessage::AcceptDigest(accept) => accept.view,
             PeerMessage::Promise(promise) => promise.view,
             PeerMessage::Standing(status) => View::first_of(status.epoch),
-            PeerMessage::Entries { leading, .. } => leading.as_ref().map_or(View::ZERO, |leading| leading.0),
+            PeerMessage::Entries { leader_state: leading, .. } => {
+                leading.as_ref().map_or(View::ZERO, |leading| leading.0)
+            }
             PeerMessage::Hello(_)
             | PeerMessage::Launched(_)
             | PeerMessage::Refused { .. }
@@ -557,30 +559,30 @@ impl<P> PeerMessage<P> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The lowest and the highest [feature_level] that the sender supports.
-    pub levels: (u32, u32),
+    pub feature_levels: (u32, u32),
     pub node: NodeId,
     /// The id of the sender's data directory.
-    pub nonce: DataDirectoryId,
+    pub directory_id: DataDirectoryId,
     pub incarnation: Incarnation,
     /// The cluster id, and the ids of the initial members' data directories in member order. `None` until the sender
     /// has stored them durably.
     pub bootstrapped: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// Whether the sender knows that the bootstrap is durable at every initial member.
-    pub complete: bool,
+    pub is_bootstrap_complete: bool,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
-    pub genesis: u64,
+    pub genesis_hash: u64,
     /// Whether the sender asks for a reply, because it is still waiting for the receiver's `Hello`.
-    pub answer: bool,
+    pub wants_reply: bool,
     pub capacity: Option<Capacity>,
     pub lineage: Lineage,
-    pub recovered: RecoveredVotes,
+    pub recovered_votes: RecoveredVotes,
     /// Whether the sender's process syncs its disk, so that its start and its votes are durable.
     pub has_syncs: bool,
     pub prefix: Prefix,
     /// The addresses of a sender that has a [name](Addresses::name). They are sent because etcd's flags tell the other
     /// members only the sender's peer URLs.
     pub addresses: Option<Box<Addresses>>,
-    pub program: Option<BinaryInfo>,
+    pub binary: Option<BinaryInfo>,
 }
 
 impl Hello {

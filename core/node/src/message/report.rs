@@ -82,7 +82,7 @@ pub struct Status {
     /// All entries up to this index are executed.
     pub applied: Index,
     /// The last index in the node's log.
-    pub last: Index,
+    pub last_index: Index,
     /// Number of requests that have changed the service's state.
     pub revision: Revision,
     /// Hash of the state after the entry at index `applied` was executed. Zero for a user without the permission to
@@ -92,9 +92,9 @@ pub struct Status {
     pub sessions: u64,
     pub log_time: Time,
     /// The median of the voters' clocks.
-    pub time_of_day: UnixTime,
+    pub wall_clock_time: UnixTime,
     /// Number of entries whose payload is lost and awaits repair.
-    pub unknown: u64,
+    pub unreadable_entries: u64,
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
     pub log_incomplete: bool,
     /// How long the node waits for a peer or a disk: `election_timeout`, or longer while they are slow.
@@ -103,8 +103,8 @@ pub struct Status {
 
 tagged!(Status {
     1 node, 2 incarnation, 3 cluster, 4 role, 5 view, 6 leader, 7 members, 8 reachable, 9 commit_index, 10 applied,
-    11 last, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unknown, 17 log_incomplete, 18 time_of_day,
-    19 timeout,
+    11 last_index, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unreadable_entries, 17 log_incomplete,
+    18 wall_clock_time, 19 timeout,
 });
 
 /// A node's status and load, and the state of its process, disk and machine.
@@ -114,11 +114,11 @@ pub struct Report {
     /// The client addresses of the members, as far as this node knows.
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Number of commands that wait to be proposed.
-    pub queued: Utilization,
+    pub queued_commands: Utilization,
     /// Number of batches that the node keeps in its log.
-    pub kept: Utilization,
+    pub log_entries: Utilization,
     /// Bytes of those batches.
-    pub kept_bytes: Utilization,
+    pub log_bytes: Utilization,
     /// Number of committed entries that are not executed yet; `None` while the node waits for a snapshot or repairs its
     /// log.
     pub lag: Option<u64>,
@@ -145,7 +145,7 @@ pub struct Report {
     /// The members of other clusters that the driver has had a handshake with in the last minute.
     pub foreign_members: Vec<(Relation, Handshake)>,
     /// The configuration in force.
-    pub draft: Option<ConfigurationSpec>,
+    pub spec: Option<ConfigurationSpec>,
     /// The zones of the members that have one.
     pub zones: BTreeMap<NodeId, String>,
     /// The members that this one cannot rely on: it has no link to them, or it is the leader and they are silent or far
@@ -156,28 +156,28 @@ pub struct Report {
     pub election_timeout: Nanos,
     /// For an embedded member: the newest version of the service that its binary supports, and the version of the
     /// cluster.
-    pub program: Option<(u32, u32)>,
+    pub service_versions: Option<(u32, u32)>,
     /// Filled in by the driver.
     pub host: Host,
 }
 
 tagged!(Report {
-    1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 member_startup_options,
-    9 host, 10 quotas,
+    1 status, 2 client_addresses, 3 queued_commands, 4 log_entries, 5 log_bytes, 6 lag, 7 usage,
+    8 member_startup_options, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 rejection, 20 foreign_members, 21 addresses, 30 is_left_out,
-    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program, 46 is_catching_up,
+    40 spec, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 service_versions, 46 is_catching_up,
 });
 
 impl Report {
     /// The configuration in force, with the zones of its members. `None` if the report has no valid configuration.
     pub fn layout(&self) -> Option<Layout> {
         let zones = self.zones.clone().into_iter().filter(|(_, zone)| crate::check_zone(zone).is_ok());
-        Some(Layout::new(Configuration::new(self.draft.clone()?).ok()?, zones))
+        Some(Layout::new(Configuration::new(self.spec.clone()?).ok()?, zones))
     }
 
     /// The role and the zone of `node`; `None` unless it is a member.
     pub fn placement(&self, node: NodeId) -> Option<Placement> {
-        let spec = self.draft.as_ref().filter(|spec| spec.members.contains(&node))?;
+        let spec = self.spec.as_ref().filter(|spec| spec.members.contains(&node))?;
         let zone = self.zones.get(&node).filter(|zone| crate::check_zone(zone).is_ok());
         Some(Placement { role: spec.role(node), zone: zone.cloned().unwrap_or_default() })
     }
@@ -191,12 +191,12 @@ pub struct ScrubStatus {
     /// The time since the last complete pass, or since the start. `None` if the scrubber is off.
     pub age: Option<Nanos>,
     /// The number of files that were found corrupted or missing.
-    pub found: u64,
+    pub corrupt_files: u64,
     /// The name of a corrupted or missing file that has not been replaced yet.
     pub unrepaired: Option<String>,
 }
 
-tagged!(ScrubStatus { 1 passes, 2 age, 3 found, 4 unrepaired });
+tagged!(ScrubStatus { 1 passes, 2 age, 3 corrupt_files, 4 unrepaired });
 
 /// The resource usage of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -323,7 +323,7 @@ pub struct Host {
     /// The addresses at which the members reach each other.
     pub peer_addresses: BTreeMap<NodeId, String>,
     /// Whether acknowledged data survives a power failure.
-    pub durable: bool,
+    pub is_durable: bool,
     /// The 99th percentile of the durations of the last few thousand group commits; zero if there were none.
     pub sync_p99: Nanos,
     /// The median of the last few group commits.
@@ -337,11 +337,11 @@ pub struct Host {
     /// Number of client connections, over all protocols.
     pub clients: Utilization,
     /// How many file descriptors the process would need if it reached its connection limit, and how many it may open.
-    pub files: Utilization,
+    pub file_descriptors: Utilization,
     /// Whether the data directory accepts writes.
     pub storage: Storage,
     /// The node's peer address, if it is a loopback address although other members are on other machines.
-    pub loopback: Option<String>,
+    pub loopback_peer_address: Option<String>,
     /// How long writes have been pending while the applied index has not advanced.
     pub commit_wait: Nanos,
     /// Bytes of incomplete requests and unsent responses, in all protocols.
@@ -360,10 +360,10 @@ pub struct Host {
 }
 
 tagged!(Host {
-    1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
-    10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 rejections, 17 certificate,
-    19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role, 50 listeners,
-});
+    1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 is_durable, 7 sync_p99, 8 disk, 9 memory,
+    10 clients, 11 file_descriptors, 12 storage, 13 loopback_peer_address, 14 commit_wait, 15 client_memory,
+    16 rejections, 17 certificate, 19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role,
+    50 listeners, });
 
 /// A socket at which a member listens, and what it requires of incoming connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn unknown_tags_are_skipped_and_missing_fields_have_their_defaults() {
         let mut expected = Report { lag: Some(5), ..Report::default() };
-        expected.host.durable = true;
+        expected.host.is_durable = true;
         let unknown = [99, 2, 0xff, 0xff];
         let lag = [6, 2, 1, 5];
         let host = [9, 6, 2, 99, 0, 6, 1, 1];

@@ -36,7 +36,7 @@ pub(super) struct Subscriber {
 pub(super) struct Announcements {
     pub(super) subscribers: BTreeMap<ConnectionId, Subscriber>,
     /// The epoch and the members that `addresses` come from; `None` before the first step.
-    source: Option<(Epoch, NodeSet)>,
+    addresses_source: Option<(Epoch, NodeSet)>,
     addresses: BTreeMap<NodeId, String>,
     /// The applied index at the latest offer of a session, and the number of that offer among those at this index.
     last_offer: Option<(Index, u32)>,
@@ -121,7 +121,7 @@ impl<S: Service> Node<S> {
         // A new epoch takes effect in two steps. The addresses change when the commit index reaches the epoch. The set
         // of members changes later, when the replica enters the epoch.
         let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.member.members());
-        if self.announcements.source.replace(source) != Some(source) {
+        if self.announcements.addresses_source.replace(source) != Some(source) {
             self.announce_if_changed(out);
         }
     }

@@ -53,7 +53,7 @@ pub struct Unavailability {
 
 /// How a member's applied index compares with the commit index that the member knows of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Progress {
+pub(super) enum ApplyProgress {
     /// The member has just applied a commit index in time.
     InTime,
     /// Committed entries wait to be applied, but not for longer than the timeout.
@@ -66,10 +66,10 @@ pub(super) enum Progress {
 
 /// What a member knows about itself after an input.
 #[derive(Clone, Copy, Debug)]
-enum Position {
-    Leaderless { progress: Progress },
+enum MemberState {
+    Leaderless { progress: ApplyProgress },
     Leader,
-    Follower { progress: Progress, needs_snapshot: bool },
+    Follower { progress: ApplyProgress, needs_snapshot: bool },
 }
 
 #[derive(Clone, Debug)]
@@ -125,14 +125,18 @@ impl Availability {
     fn progress_under(
         &mut self,
         leader: NodeId,
-        progress: Progress,
+        progress: ApplyProgress,
         applied: Index,
         highest_chosen: Index,
-    ) -> Progress {
+    ) -> ApplyProgress {
         if matches!(self.reason(), Some(Unavailable::Starting | Unavailable::NoLeader)) {
             self.catch_up_index = highest_chosen.max(self.reported_commit_indexes[usize::from(leader.0)]);
         }
-        if progress == Progress::InTime && applied < self.catch_up_index { Progress::Pending } else { progress }
+        if progress == ApplyProgress::InTime && applied < self.catch_up_index {
+            ApplyProgress::Pending
+        } else {
+            progress
+        }
     }
 
     fn reason(&self) -> Option<Unavailable> {
@@ -149,31 +153,35 @@ impl Availability {
     }
 
     #[inline]
-    fn update(&mut self, now: Time, position: Position, timeout: impl FnOnce() -> Nanos) {
+    fn update(&mut self, now: Time, position: MemberState, timeout: impl FnOnce() -> Nanos) {
         if let Some(Unavailability { reason: Unavailable::NoLeader, since, .. }) = self.current
             && now.since(since) > timeout()
         {
             self.must_catch_up = true;
         }
         match position {
-            Position::Leader | Position::Follower { progress: Progress::InTime, .. } => self.must_catch_up = false,
-            Position::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
-            Position::Leaderless { .. } | Position::Follower { .. } => {}
+            MemberState::Leader | MemberState::Follower { progress: ApplyProgress::InTime, .. } => {
+                self.must_catch_up = false
+            }
+            MemberState::Follower { needs_snapshot: true, .. } => self.must_catch_up = true,
+            MemberState::Leaderless { .. } | MemberState::Follower { .. } => {}
         }
-        self.is_very_late = matches!(position, Position::Follower { progress: Progress::VeryLate, .. });
+        self.is_very_late = matches!(position, MemberState::Follower { progress: ApplyProgress::VeryLate, .. });
         let reason = match position {
-            Position::Leaderless { .. } if self.has_served => Unavailable::NoLeader,
-            Position::Leaderless { .. } => Unavailable::Starting,
-            Position::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
-            Position::Follower { progress: Progress::Late | Progress::VeryLate, .. } => Unavailable::Lagging,
-            Position::Leader | Position::Follower { .. } => {
+            MemberState::Leaderless { .. } if self.has_served => Unavailable::NoLeader,
+            MemberState::Leaderless { .. } => Unavailable::Starting,
+            MemberState::Follower { .. } if self.must_catch_up => Unavailable::CatchingUp,
+            MemberState::Follower { progress: ApplyProgress::Late | ApplyProgress::VeryLate, .. } => {
+                Unavailable::Lagging
+            }
+            MemberState::Leader | MemberState::Follower { .. } => {
                 self.current = None;
                 self.has_served = true;
                 return;
             }
         };
         let since = self.current.map_or(now, |period| period.since);
-        let has_backlog = !matches!(position, Position::Leaderless { progress: Progress::InTime });
+        let has_backlog = !matches!(position, MemberState::Leaderless { progress: ApplyProgress::InTime });
         self.current = Some(Unavailability { reason, since, has_backlog });
     }
 }
@@ -190,18 +198,18 @@ impl<S: Service> Node<S> {
 
     /// Called after each input. If the member has just fallen behind, its waiting clients are sent to the leader.
     #[inline]
-    pub(super) fn update_availability(&mut self, out: &mut Vec<Output>, progress: Progress) {
+    pub(super) fn update_availability(&mut self, out: &mut Vec<Output>, progress: ApplyProgress) {
         let member = &self.replica.member;
         let position = if !self.participates() {
-            Position::Leaderless { progress }
+            MemberState::Leaderless { progress }
         } else if member.paxos().is_leader() {
-            Position::Leader
-        } else if let Some(leader) = member.forwards_to() {
+            MemberState::Leader
+        } else if let Some(leader) = member.forwarding_target() {
             let highest_chosen = member.paxos().highest_chosen();
             let progress = self.availability.progress_under(leader, progress, self.applied, highest_chosen);
-            Position::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
+            MemberState::Follower { progress, needs_snapshot: self.replica.catch_up.lacks_state(member) }
         } else {
-            Position::Leaderless { progress }
+            MemberState::Leaderless { progress }
         };
         let previous_reason = self.availability.reason_to_reject_writes();
         self.availability.update(self.now, position, || member.timeout());
@@ -229,7 +237,7 @@ impl<S: Service> Node<S> {
     }
 
     /// The rejection that sends a client to the leader.
-    pub(super) fn redirection(&self) -> Rejection {
+    pub(super) fn redirect_rejection(&self) -> Rejection {
         Rejection::NotLeader { leader: self.replica.member.leader() }
     }
 }
@@ -239,13 +247,13 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Nanos = Nanos(10);
-    const LEADERLESS: Position = Position::Leaderless { progress: Progress::InTime };
-    const IN_TIME: Position = Position::Follower { progress: Progress::InTime, needs_snapshot: false };
-    const PENDING: Position = Position::Follower { progress: Progress::Pending, needs_snapshot: false };
-    const LATE: Position = Position::Follower { progress: Progress::Late, needs_snapshot: false };
+    const LEADERLESS: MemberState = MemberState::Leaderless { progress: ApplyProgress::InTime };
+    const IN_TIME: MemberState = MemberState::Follower { progress: ApplyProgress::InTime, needs_snapshot: false };
+    const PENDING: MemberState = MemberState::Follower { progress: ApplyProgress::Pending, needs_snapshot: false };
+    const LATE: MemberState = MemberState::Follower { progress: ApplyProgress::Late, needs_snapshot: false };
 
     /// Runs a member that starts at time 0 through `steps`. Each step has a time, a position, and the expected reason.
-    fn check(steps: &[(u64, Position, Option<Unavailable>)]) -> Availability {
+    fn check(steps: &[(u64, MemberState, Option<Unavailable>)]) -> Availability {
         let mut availability = Availability::starting(Time(0));
         for (time, position, expected) in steps {
             availability.update(Time(*time), *position, || TIMEOUT);
@@ -268,7 +276,7 @@ mod tests {
     #[test]
     fn lagging_member_forwards_writes_until_it_is_very_late() {
         let lagging = Some(Unavailable::Lagging);
-        let very_late = Position::Follower { progress: Progress::VeryLate, needs_snapshot: false };
+        let very_late = MemberState::Follower { progress: ApplyProgress::VeryLate, needs_snapshot: false };
         assert_eq!(check(&[(1, IN_TIME, None), (20, LATE, lagging)]).reason_to_reject_writes(), None);
         assert_eq!(check(&[(1, IN_TIME, None), (50, very_late, lagging)]).reason_to_reject_writes(), lagging);
     }
@@ -278,12 +286,12 @@ mod tests {
         let leaderless = (5, LEADERLESS, Some(Unavailable::NoLeader));
         check(&[(1, IN_TIME, None), leaderless, (15, PENDING, None)]);
         check(&[(1, IN_TIME, None), leaderless, (16, PENDING, Some(Unavailable::CatchingUp))]);
-        check(&[(1, IN_TIME, None), leaderless, (16, Position::Leader, None)]);
+        check(&[(1, IN_TIME, None), leaderless, (16, MemberState::Leader, None)]);
     }
 
     #[test]
     fn lagging_member_still_has_a_backlog_after_it_loses_its_leader() {
-        let late_and_leaderless = Position::Leaderless { progress: Progress::Late };
+        let late_and_leaderless = MemberState::Leaderless { progress: ApplyProgress::Late };
         for (position, has_backlog) in [(LEADERLESS, false), (late_and_leaderless, true)] {
             let availability = check(&[(1, IN_TIME, None), (20, position, Some(Unavailable::NoLeader))]);
             assert_eq!(availability.current.unwrap().has_backlog, has_backlog);
@@ -292,7 +300,7 @@ mod tests {
 
     #[test]
     fn member_that_falls_behind_is_lagging_until_it_needs_a_snapshot() {
-        let needs_snapshot = Position::Follower { progress: Progress::Late, needs_snapshot: true };
+        let needs_snapshot = MemberState::Follower { progress: ApplyProgress::Late, needs_snapshot: true };
         check(&[
             (1, IN_TIME, None),
             (20, LATE, Some(Unavailable::Lagging)),

@@ -2,8 +2,8 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start entry*,
-//! which carries the leader's wall-clock time. [`first_number`] turns that time into the number at which new revisions,
-//! lease ids and session ids begin.
+//! which carries the leader's wall-clock time. [`first_restored_number`] turns that time into the number at which new
+//! revisions, lease ids and session ids begin.
 //!
 //! # Why it is safe
 //! - *One backup.* A restored member rejects every peer that was not restored from the same backup: see
@@ -34,7 +34,7 @@ use crate::{
     },
 };
 
-pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_number, first_number};
+pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, first_number_from_clock, first_restored_number};
 
 /// Formats a data directory with the state of a backup. Yields the disk operations in order; each must be durable
 /// before the next. The last one writes the directory's [`Identity`].
@@ -61,7 +61,7 @@ impl<S: Service> Restoration<S> {
         random: u64,
     ) -> Option<Self> {
         let mut machine = state.prepare_restore(leases);
-        let [_, highest_number] = machine.origin().words();
+        let [_, highest_number] = machine.origin().to_words();
         if machine.applied().0.max(highest_number) >= SNAPSHOT_COUNTER_MAX / 2 {
             return None;
         }

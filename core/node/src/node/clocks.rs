@@ -42,7 +42,7 @@ struct Clock {
     requested_at: i128,
 }
 
-fn differ(left: i128, right: i128, tolerance: Nanos) -> bool {
+fn differ_by_more_than(left: i128, right: i128, tolerance: Nanos) -> bool {
     left.abs_diff(right) > tolerance.0.into()
 }
 
@@ -61,11 +61,11 @@ pub(super) struct Clocks {
 impl Clocks {
     pub fn set(&mut self, now: Time, unix_ns: u64) {
         let offset = i128::from(unix_ns) - i128::from(now.0);
-        if differ(offset, self.own.offset, UnixTime::TOLERANCE) {
+        if differ_by_more_than(offset, self.own.offset, UnixTime::TOLERANCE) {
             self.own.steady_since = now.0.into();
         }
-        if differ(offset, self.last_announced_offset, OFFSET_CHANGE_MIN)
-            || differ(unix_ns.into(), self.unix_ns.into(), READING_GAP_MAX)
+        if differ_by_more_than(offset, self.last_announced_offset, OFFSET_CHANGE_MIN)
+            || differ_by_more_than(unix_ns.into(), self.unix_ns.into(), READING_GAP_MAX)
         {
             self.last_announced_offset = offset;
             self.next_comparison.clear();
@@ -123,7 +123,7 @@ impl Clocks {
     /// counts.
     pub fn median(&self, me: NodeId, voters: NodeSet) -> ClusterTime {
         let clocks = || voters.iter().filter_map(|id| if id == me { Some(&self.own) } else { self.peers.get(&id) });
-        let differs_from_own = |clock: &Clock| differ(clock.offset, self.own.offset, ACCURACY);
+        let differs_from_own = |clock: &Clock| differ_by_more_than(clock.offset, self.own.offset, ACCURACY);
         let mut offset = self.own.offset;
         let mut is_disputed = false;
         if clocks().any(differs_from_own) {
@@ -132,7 +132,7 @@ impl Clocks {
             let low = clocks[(clocks.len() - 1) / 2];
             let high = clocks[clocks.len() / 2];
             let median = if low.steady_since <= high.steady_since { low } else { high };
-            is_disputed = differ(low.offset, high.offset, UnixTime::TOLERANCE);
+            is_disputed = differ_by_more_than(low.offset, high.offset, UnixTime::TOLERANCE);
             offset = if differs_from_own(median) { median.offset } else { offset };
         }
         let unix_ns = (i128::from(self.unix_ns) + offset - self.own.offset).clamp(0, u64::MAX.into());

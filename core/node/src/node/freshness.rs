@@ -8,7 +8,7 @@
 //!   bounded time. Operators (callers with the permission to monitor) are exempt from that bound, so that they can
 //!   diagnose the member.
 
-use super::{Node, availability::Progress};
+use super::{Node, availability::ApplyProgress};
 use crate::{
     caller::{
         CallerRef, Principal,
@@ -55,10 +55,10 @@ impl Lag {
         committed: Index,
         election_timeout: Nanos,
         timeout: impl Fn() -> Nanos,
-    ) -> Progress {
+    ) -> ApplyProgress {
         if applied >= committed {
             *self = Self::default();
-            return Progress::InTime;
+            return ApplyProgress::InTime;
         }
         let is_very_late = |due: Time| now > due && now.since(due) > election_timeout.times(VERY_LATE_TIMEOUTS);
         let reached = self.awaited.take_if(|(index, _)| *index <= applied);
@@ -68,13 +68,13 @@ impl Lag {
         }
         let (_, due) = *self.awaited.get_or_insert_with(|| (committed, now + timeout()));
         if self.was_very_late || is_very_late(due) {
-            Progress::VeryLate
+            ApplyProgress::VeryLate
         } else if self.behind_for(now) > Nanos::ZERO {
-            Progress::Late
+            ApplyProgress::Late
         } else if reached.is_some() {
-            Progress::InTime
+            ApplyProgress::InTime
         } else {
-            Progress::Pending
+            ApplyProgress::Pending
         }
     }
 
@@ -90,7 +90,7 @@ impl<S: Service> Node<S> {
     }
 
     #[inline]
-    pub(super) fn record_freshness(&mut self) -> Progress {
+    pub(super) fn record_freshness(&mut self) -> ApplyProgress {
         let commit_index = self.replica.member.paxos().known_commit_index();
         let election_timeout = self.config.options.election_timeout;
         let timeout = || self.replica.member.timeout();
@@ -106,7 +106,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether the state of this member is recent enough to decide what `caller` may see.
-    pub fn knows_permissions_of(&self, caller: CallerRef<'_>) -> bool {
+    pub fn has_current_permissions_of(&self, caller: CallerRef<'_>) -> bool {
         !self.replica.member.paxos().has_lost_state() && !self.has_outdated_permissions(caller)
     }
 
@@ -144,7 +144,8 @@ mod tests {
     #[test]
     fn member_is_very_late_only_while_its_lag_exceeds_four_timeouts() {
         let mut lag = Lag::default();
-        let periods = [(1000, 39, Progress::Late), (2000, 45, Progress::VeryLate), (3000, 20, Progress::Late)];
+        let periods =
+            [(1000, 39, ApplyProgress::Late), (2000, 45, ApplyProgress::VeryLate), (3000, 20, ApplyProgress::Late)];
         for (start, delay, expected) in periods {
             for now in start..start + 1000 {
                 let progress = lag.record(Time(now), Index(now - delay), Index(now), Nanos(10), || Nanos(10));
@@ -158,7 +159,12 @@ mod tests {
     #[test]
     fn lengthened_timeout_counts_only_once_before_a_member_is_very_late() {
         let mut lag = Lag::default();
-        let steps = [(0, Progress::Pending), (51, Progress::Late), (80, Progress::Late), (81, Progress::VeryLate)];
+        let steps = [
+            (0, ApplyProgress::Pending),
+            (51, ApplyProgress::Late),
+            (80, ApplyProgress::Late),
+            (81, ApplyProgress::VeryLate),
+        ];
         for (now, expected) in steps {
             assert_eq!(lag.record(Time(now), Index(1), Index(2), Nanos(10), || Nanos(50)), expected, "at time {now}");
         }

@@ -26,7 +26,7 @@ pub(super) struct LongBatches {
 
 impl LongBatches {
     /// Tracks only the batches above `index`.
-    pub fn above(index: Index) -> Self {
+    pub fn starting_after(index: Index) -> Self {
         Self { estimated_through: index, pending: VecDeque::new(), grace_until: Time::ZERO }
     }
 }
@@ -51,7 +51,7 @@ impl<S: Service> Node<S> {
             batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
         }
         if batches.pending.len() > pending_before {
-            self.update_pause(self.now);
+            self.update_tolerated_silence(self.now);
         }
     }
 
@@ -66,15 +66,15 @@ impl<S: Service> Node<S> {
             batches.grace_until = batches.grace_until.max(now + now.since(self.now).times(GRACE_FACTOR));
             if is_wake {
                 batches.pending.retain(|(index, _)| *index > self.applied);
-                self.update_pause(now);
+                self.update_tolerated_silence(now);
             }
         }
     }
 
     /// Tells the replica for how long members may be silent because they execute long batches.
-    fn update_pause(&mut self, now: Time) {
+    fn update_tolerated_silence(&mut self, now: Time) {
         let LongBatches { pending, grace_until, .. } = &self.long_batches;
         let estimate = pending.iter().fold(0_u64, |sum, (_, time)| sum.saturating_add(time.0));
-        self.replica.expect_pause(now, Nanos(estimate).max(grace_until.since(now)));
+        self.replica.tolerate_silence(now, Nanos(estimate).max(grace_until.since(now)));
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     interface::Output,
     message::PeerMessage,
     service::{
-        Scrubbed, Service,
+        ScrubResult, Service,
         work::{self, Work},
     },
 };
@@ -26,12 +26,12 @@ pub(super) struct MemoryChecks {
     /// The hash of the state after the last batch.
     pub state_hash: u64,
     is_corrupt: bool,
-    stage: Stage,
+    stage: MemoryCheckStage,
 }
 
 /// What the scrubber's pass over memory checks next.
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum MemoryCheckStage {
     Sessions,
     Service,
     /// The batch at this index, and then those below it.
@@ -40,7 +40,7 @@ enum Stage {
 
 impl MemoryChecks {
     pub fn new(state_hash: u64) -> Self {
-        Self { state_hash, is_corrupt: false, stage: Stage::Sessions }
+        Self { state_hash, is_corrupt: false, stage: MemoryCheckStage::Sessions }
     }
 }
 
@@ -49,44 +49,50 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn has_found_corruption(&self, outputs: &[Output]) -> bool {
         let is_corrupt = |output: &Output| matches!(output, Output::Send { message, .. } if has_corrupt_batch(message));
-        self.memory.is_corrupt || self.machine.is_corrupt() || outputs.iter().any(is_corrupt)
+        self.memory_checks.is_corrupt || self.machine.is_corrupt() || outputs.iter().any(is_corrupt)
     }
 
     pub(super) fn check_state_hash(&mut self) {
-        self.memory.is_corrupt |= self.machine.state_hash() != self.memory.state_hash;
+        self.memory_checks.is_corrupt |= self.machine.state_hash() != self.memory_checks.state_hash;
     }
 
     /// Returns whether the batch at `index` may be executed.
     pub(super) fn check_before_execution(&mut self, index: Index) -> bool {
         self.check_state_hash();
-        self.memory.is_corrupt |= self.replica.member.log().committed(index).is_some_and(|batch| !batch.is_intact());
-        !self.memory.is_corrupt
+        self.memory_checks.is_corrupt |=
+            self.replica.member.log().committed(index).is_some_and(|batch| !batch.is_intact());
+        !self.memory_checks.is_corrupt
     }
 
     /// Continues the pass over memory. Returns whether the pass is complete.
     pub(super) fn scrub_memory(&mut self, mut budget: Work) -> bool {
         self.check_state_hash();
         let log = self.replica.member.log();
-        while budget > 0 && !self.memory.is_corrupt {
-            let (scrubbed, next) = match self.memory.stage {
-                Stage::Sessions => (self.machine.scrub_sessions(&mut budget), Stage::Service),
-                Stage::Service => (self.machine.service_mut().scrub(&mut budget), Stage::Log(log.last())),
-                Stage::Log(index) if index <= log.last_evicted() => {
-                    self.memory.stage = Stage::Sessions;
+        while budget > 0 && !self.memory_checks.is_corrupt {
+            let (scrubbed, next) = match self.memory_checks.stage {
+                MemoryCheckStage::Sessions => (self.machine.scrub_sessions(&mut budget), MemoryCheckStage::Service),
+                MemoryCheckStage::Service => {
+                    (self.machine.service_mut().scrub(&mut budget), MemoryCheckStage::Log(log.last()))
+                }
+                MemoryCheckStage::Log(index) if index <= log.last_evicted() => {
+                    self.memory_checks.stage = MemoryCheckStage::Sessions;
                     return true;
                 }
-                Stage::Log(index) => {
+                MemoryCheckStage::Log(index) => {
                     let batch = log.at(index).accepted.as_ref().map(|(_, batch)| batch);
                     let bytes = batch.map_or(0, |batch| batch.bytes().len());
-                    budget = budget.saturating_sub(2 * work::VISIT + work::comparing(bytes));
+                    budget = budget.saturating_sub(2 * work::VISIT + work::cost_of_comparing(bytes));
                     let is_intact = batch.is_none_or(|batch| batch.is_intact());
-                    (if is_intact { Scrubbed::Intact } else { Scrubbed::Corrupt }, Stage::Log(Index(index.0 - 1)))
+                    (
+                        if is_intact { ScrubResult::Intact } else { ScrubResult::Corrupt },
+                        MemoryCheckStage::Log(Index(index.0 - 1)),
+                    )
                 }
             };
             match scrubbed {
-                Scrubbed::Unfinished => break,
-                Scrubbed::Intact => self.memory.stage = next,
-                Scrubbed::Corrupt => self.memory.is_corrupt = true,
+                ScrubResult::Unfinished => break,
+                ScrubResult::Intact => self.memory_checks.stage = next,
+                ScrubResult::Corrupt => self.memory_checks.is_corrupt = true,
             }
         }
         false
@@ -116,7 +122,7 @@ mod tests {
         for is_committed in [false, true] {
             let mut cluster = RamCluster::new(3, ());
             let node = cluster.member(follower).node.as_mut().unwrap();
-            let index = node.status().last.next();
+            let index = node.status().last_index.next();
             let view = node.status().view;
             let message = PeerMessage::Batches { batches: vec![(index, corrupted.clone())] };
             assert!(node.has_found_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));

@@ -25,11 +25,11 @@ pub(super) struct MemorySnapshot {
     /// Describes the blocks that are encoded so far.
     offer: DurableSnapshot,
     blocks: Vec<Bytes>,
-    stage: Stage,
+    stage: MemorySnapshotStage,
 }
 
 #[derive(Clone, Debug)]
-enum Stage {
+enum MemorySnapshotStage {
     Encoding(Snapshotter),
     Ready { used_at: Time, is_copied: bool },
     Freeing,
@@ -37,12 +37,12 @@ enum Stage {
 
 impl MemorySnapshot {
     pub(super) fn is_encoding(&self) -> bool {
-        matches!(self.stage, Stage::Encoding(_))
+        matches!(self.stage, MemorySnapshotStage::Encoding(_))
     }
 
     /// The snapshot to offer to clients. `None` while it is still being encoded or freed.
     pub(super) fn offer(&self) -> Option<DurableSnapshot> {
-        matches!(self.stage, Stage::Ready { .. }).then_some(self.offer)
+        matches!(self.stage, MemorySnapshotStage::Ready { .. }).then_some(self.offer)
     }
 
     pub(super) fn encoded_bytes(&self) -> u64 {
@@ -51,12 +51,12 @@ impl MemorySnapshot {
 
     pub(super) fn block(&mut self, now: Time, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
         self.offer().filter(|offer| offer.meta == *meta && number < meta.blocks())?;
-        self.stage = Stage::Ready { used_at: now, is_copied: number + 1 == meta.blocks() };
+        self.stage = MemorySnapshotStage::Ready { used_at: now, is_copied: number + 1 == meta.blocks() };
         Some(self.blocks[number as usize].clone())
     }
 
     pub(super) fn free(&mut self) {
-        self.stage = Stage::Freeing;
+        self.stage = MemorySnapshotStage::Freeing;
     }
 }
 
@@ -75,7 +75,7 @@ impl<S: Service> Node<S> {
     /// longer in use. The client repeats its request.
     pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) {
         if let Some(older) = &mut self.memory_snapshot {
-            if let Stage::Ready { used_at, is_copied } = older.stage
+            if let MemorySnapshotStage::Ready { used_at, is_copied } = older.stage
                 && (is_copied || self.now.since(used_at) >= self.config.options.election_timeout.times(2))
             {
                 older.free();
@@ -98,7 +98,8 @@ impl<S: Service> Node<S> {
         let block = self.config.options.snapshot_block;
         let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let offer = DurableSnapshot { meta, revision: self.machine.revision() };
-        self.memory_snapshot = Some(MemorySnapshot { offer, blocks: Vec::new(), stage: Stage::Encoding(snapshotter) });
+        self.memory_snapshot =
+            Some(MemorySnapshot { offer, blocks: Vec::new(), stage: MemorySnapshotStage::Encoding(snapshotter) });
     }
 
     /// Encodes or frees one block.
@@ -108,22 +109,24 @@ impl<S: Service> Node<S> {
             return;
         };
         match stage {
-            Stage::Encoding(snapshotter) => {
+            MemorySnapshotStage::Encoding(snapshotter) => {
                 if let Some(block) = snapshotter.block(&mut self.machine, meta.block as usize, Bytes::copy_from_slice) {
                     meta.length += block.len() as u64;
                     meta.checksum = checksum(meta.checksum, &block);
                     blocks.push(block);
                 }
                 if snapshotter.is_finished() {
-                    *stage = Stage::Ready { used_at: self.now, is_copied: false };
+                    *stage = MemorySnapshotStage::Ready { used_at: self.now, is_copied: false };
                 }
             }
-            Stage::Ready { used_at, .. } if self.now.since(*used_at) >= self.config.options.durations.idle_snapshot => {
-                *stage = Stage::Freeing
+            MemorySnapshotStage::Ready { used_at, .. }
+                if self.now.since(*used_at) >= self.config.options.durations.idle_snapshot =>
+            {
+                *stage = MemorySnapshotStage::Freeing
             }
-            Stage::Ready { .. } => {}
-            Stage::Freeing if blocks.is_empty() => self.memory_snapshot = None,
-            Stage::Freeing => drop(blocks.pop()),
+            MemorySnapshotStage::Ready { .. } => {}
+            MemorySnapshotStage::Freeing if blocks.is_empty() => self.memory_snapshot = None,
+            MemorySnapshotStage::Freeing => drop(blocks.pop()),
         }
     }
 }

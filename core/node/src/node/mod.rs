@@ -90,7 +90,9 @@ pub enum OpenError {
     #[error("{0}")]
     Journal(JournalError),
     /// The journal holds two different committed batches at one index.
-    #[error("two different batches are recorded as committed at index {0}, which must not happen. {KEEP_HINT}")]
+    #[error(
+        "two different batches are recorded as committed at index {0}, which must not happen. {KEEP_DIRECTORY_HINT}"
+    )]
     Diverged(Index),
     /// The service executes the log differently than in an earlier run: see [`replay`].
     #[error(
@@ -101,16 +103,16 @@ pub enum OpenError {
     /// The journal has a gap so large that no correct node could have left it.
     #[error(
         "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
-         too much of the log is gone. {KEEP_HINT}",
+         too much of the log is gone. {KEEP_DIRECTORY_HINT}",
         last = .0.0,
         index = .0.1
     )]
     LogGap(LogGap),
     /// The journal holds a promise for a view higher than any real cluster can reach.
-    #[error("a vote is recorded for the impossibly high view {0}: the file is damaged. {KEEP_HINT}")]
+    #[error("a vote is recorded for the impossibly high view {0}: the file is damaged. {KEEP_DIRECTORY_HINT}")]
     Promise(View),
     /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
-    #[error("the stored configuration of the current epoch is invalid. {KEEP_HINT}")]
+    #[error("the stored configuration of the current epoch is invalid. {KEEP_DIRECTORY_HINT}")]
     Configuration,
     /// The cluster's feature level (the version of its log format) is higher than the node's options permit.
     #[error(
@@ -123,7 +125,7 @@ pub enum OpenError {
 }
 
 /// A hint for the operator when a data directory has content that no correct node writes.
-const KEEP_HINT: &str = "Keep this data directory, and report this as a fault of Ios";
+const KEEP_DIRECTORY_HINT: &str = "Keep this data directory, and report this as a fault of Ios";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.
@@ -151,7 +153,7 @@ pub struct Node<S> {
     inbox: Inbox,
     /// The replicated state machine: the service with its sessions.
     machine: Machine<S>,
-    memory: MemoryChecks,
+    memory_checks: MemoryChecks,
     scrubber: Option<Scrubber>,
     /// All entries up to this index have been executed.
     applied: Index,
@@ -167,8 +169,8 @@ pub struct Node<S> {
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
-    /// While a shutdown waits for its [snapshot](last_snapshot): when that snapshot last made progress.
-    last_snapshot: Option<Time>,
+    /// While a shutdown waits for its [snapshot](shutdown_snapshot_progress_at): when that snapshot last made progress.
+    shutdown_snapshot_progress_at: Option<Time>,
     memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
     restorer: Option<Restorer<S>>,
@@ -249,7 +251,15 @@ impl<S: Service> Node<S> {
         journal.seed = seed;
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
+        let StateReplay {
+            machine,
+            history,
+            snapshot_revision: revision,
+            rebuilt_snapshot: rebuilt,
+            trace,
+            recorded_hashes: recorded,
+            ..
+        } = replay;
         // If the state of a corrupt snapshot was rebuilt from the log, the node continues as if it had found the
         // corruption while running, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
@@ -258,13 +268,13 @@ impl<S: Service> Node<S> {
         let opening_events = [recovery_events(&recovered), corruption, trace.unwrap_or_default()].concat();
         let epoch_config = voting_configuration(&config.configuration, &recovered, journal.feature_level())
             .ok_or(OpenError::Configuration)?;
-        let quarantine =
-            Quarantine::of_mark(recovered.identity.incarnation).map(|reason| (reason, Some(journal.ticket())));
+        let quarantine = Quarantine::from_marker_incarnation(recovered.identity.incarnation)
+            .map(|reason| (reason, Some(journal.ticket())));
         let inbox = Inbox::new(&recovered);
         let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
-        replica.set_binary(machine.service().program());
-        let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
+        replica.set_binary(machine.service().binary_info());
+        let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.enable_snapshot_read_back());
         let mut node = Self {
             scrubber,
             watches: Watches::new(config.options.watch_memory),
@@ -277,17 +287,17 @@ impl<S: Service> Node<S> {
             rng,
             journal,
             applied: machine.applied(),
-            long_batches: LongBatches::above(replica.member.log().commit_index()),
+            long_batches: LongBatches::starting_after(replica.member.log().commit_index()),
             replica,
             inbox,
             is_execution_deferred: false,
             batch_work: 0,
             peak_history_bytes: machine.service().history_size(),
-            memory: MemoryChecks::new(machine.state_hash()),
+            memory_checks: MemoryChecks::new(machine.state_hash()),
             machine,
             history,
             snapshotter: None,
-            last_snapshot: None,
+            shutdown_snapshot_progress_at: None,
             memory_snapshot: None,
             restorer: None,
             restored: None,
@@ -304,7 +314,7 @@ impl<S: Service> Node<S> {
             replies: Vec::new(),
             latencies: Latencies::default(),
         };
-        node.replica.peer_evidence.record_state_hash(node.applied, node.memory.state_hash);
+        node.replica.peer_evidence.record_state_hash(node.applied, node.memory_checks.state_hash);
         node.check_replay(recorded)
     }
 
@@ -338,12 +348,12 @@ impl<S: Service> Node<S> {
         }
         if self.is_execution_deferred {
             self.is_execution_deferred = false;
-            self.execute_all(out);
+            self.execute_and_open_window(out);
         }
         match input {
             Input::Peer { from, message } => self.receive(out, from, message),
             Input::Transferring { peer } if self.participates() => {
-                self.with_context(out, |replica, context| replica.transferring(context, peer));
+                self.with_context(out, |replica, context| replica.record_bulk_transfer(context, peer));
             }
             Input::Quarantine(reason) => self.set_quarantine(out, reason),
             Input::Newcomer(hello) if self.participates() => {
@@ -354,7 +364,7 @@ impl<S: Service> Node<S> {
             Input::Transferring { .. } | Input::Newcomer(_) => {
                 out.push(Output::Event(NodeEvent::Ignored(Ignored::NotRunning)))
             }
-            Input::Link { peer, up } => self.link(out, peer, up),
+            Input::Link { peer, up } => self.on_link_change(out, peer, up),
             Input::TimeOfDay { .. } => unreachable!("handled above"),
             Input::Client { connection, request } => {
                 let is_write = matches!(request.body, Body::Write { .. });
@@ -366,14 +376,14 @@ impl<S: Service> Node<S> {
             }
             Input::ClientClosed { connection } => self.forget_connection(connection),
             Input::FlowControl { connection, open } if self.connections.contains_key(&connection) => {
-                self.ready_reads.set_flow(connection, open);
-                self.watches.set_flow(connection, open);
+                self.ready_reads.set_flow_control(connection, open);
+                self.watches.set_flow_control(connection, open);
             }
             // The connection is closed, or has sent no request.
             Input::FlowControl { .. } => {}
             Input::Disk { op, result } => match self.journal.complete(self.now, op, result, out) {
-                Ok(true) if self.journal.take_abandoned_snapshot() => self.abandon_snapshot(out),
-                Ok(true) => self.time_scrub_read(op),
+                Ok(true) if self.journal.take_snapshot_failure() => self.abandon_snapshot(out),
+                Ok(true) => self.record_scrub_read_time(op),
                 Ok(false) => out.push(Output::Event(NodeEvent::Ignored(Ignored::UnknownOp))),
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
             },
@@ -381,7 +391,7 @@ impl<S: Service> Node<S> {
             Input::DiskBlocked { blocked } => {
                 self.journal.set_blocked(blocked);
                 if self.participates() {
-                    self.with_context(out, Replica::heartbeat_due);
+                    self.with_context(out, Replica::on_heartbeat_timer);
                 }
             }
             Input::Wake => {
@@ -404,7 +414,7 @@ impl<S: Service> Node<S> {
         // Each watch stream and each waiter for a lock has a connection, and thousands of them may close at once. So a
         // connection that was used only for watches skips the search through the queues of requests.
         if self.connections.remove(&connection) == Some(false) {
-            return self.ready_reads.set_flow(connection, true);
+            return self.ready_reads.set_flow_control(connection, true);
         }
         self.announcements.subscribers.remove(&connection);
         self.ready_reads.forget(connection);
@@ -435,10 +445,10 @@ impl<S: Service> Node<S> {
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
         let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
-        let disk_due = Time::earlier(disk_due, self.last_snapshot_deadline());
+        let disk_due = Time::earlier(disk_due, self.shutdown_snapshot_deadline());
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
-        Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
+        Time::earlier(first, self.scrub_deadline()).map(|time| (time, Timer::Clock))
     }
 
     pub fn id(&self) -> NodeId {
@@ -489,13 +499,13 @@ impl<S: Service> Node<S> {
             reachable: self.replica.member.reachable().iter().collect(),
             commit_index: self.replica.member.log().commit_index(),
             applied: self.applied,
-            last: self.replica.member.log().last(),
+            last_index: self.replica.member.log().last(),
             revision: self.machine.revision(),
             state_hash: self.machine.state_hash(),
             sessions: self.machine.sessions() as u64,
             log_time: self.machine.log_time(),
-            time_of_day: self.clocks.median(self.id(), self.replica.member.voters()).time,
-            unknown: self.replica.member.log().unknown_count(),
+            wall_clock_time: self.clocks.median(self.id(), self.replica.member.voters()).time,
+            unreadable_entries: self.replica.member.log().unknown_count(),
             log_incomplete: self.replica.member.paxos().is_incomplete(),
             timeout: self.replica.member.timeout(),
         }
@@ -588,9 +598,12 @@ impl<S: Service> Node<S> {
         Report {
             status: self.status(),
             client_addresses: self.client_addresses(),
-            queued: Utilization { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
-            kept: Utilization { used: entries, limit: options.length },
-            kept_bytes: Utilization { used: bytes, limit: options.length_bytes },
+            queued_commands: Utilization {
+                used: self.replica.queued_commands() as u64,
+                limit: options.queue_max as u64,
+            },
+            log_entries: Utilization { used: entries, limit: options.length },
+            log_bytes: Utilization { used: bytes, limit: options.length_bytes },
             lag: self.lag(),
             behind_for: self.freshness.lag.behind_for(self.now),
             is_catching_up: self.unavailable_reason() == Some(Unavailable::CatchingUp),
@@ -604,17 +617,17 @@ impl<S: Service> Node<S> {
             rejection: self.replica.member.rejection(self.now),
             foreign_members: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
-            draft: Some(self.configuration().spec().clone()),
+            spec: Some(self.configuration().spec().clone()),
             zones: self
                 .addresses()
                 .into_iter()
                 .map(|(id, addresses)| (id, addresses.zone))
                 .filter(|(_, zone)| !zone.is_empty())
                 .collect(),
-            lagging: self.replica.lagging(self.now).iter().collect(),
+            lagging: self.replica.lagging_members(self.now).iter().collect(),
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
-            program: self.replica.member.binary_version(),
+            service_versions: self.replica.member.binary_version(),
             host: Host::default(),
         }
     }
@@ -651,7 +664,7 @@ impl<S: Service> Node<S> {
 
     /// The time of day in the state; `None` unless the service uses the time and the driver gives it.
     fn recorded_time(&self) -> Option<UnixTime> {
-        self.machine.service().time_of_day().filter(|_| self.clocks.unix_ns > 0)
+        self.machine.service().wall_clock_time().filter(|_| self.clocks.unix_ns > 0)
     }
 
     fn read_clock(&mut self, now: Time, unix_ns: u64, out: &mut Vec<Output>) {
@@ -662,15 +675,15 @@ impl<S: Service> Node<S> {
         }
     }
 
-    fn link(&mut self, out: &mut Vec<Output>, peer: NodeId, up: bool) {
+    fn on_link_change(&mut self, out: &mut Vec<Output>, peer: NodeId, up: bool) {
         let participates = self.participates();
-        self.with_context(out, |replica, context| replica.link(context, peer, up, participates));
+        self.with_context(out, |replica, context| replica.on_link_change(context, peer, up, participates));
     }
 
     /// Runs the timers and ends the driver's loop iteration. Returns whether the output is urgent.
     fn wake(&mut self, out: &mut Vec<Output>) -> bool {
         self.journal.wake(self.now, out);
-        if self.scrub_due().is_some_and(|due| due <= self.now) {
+        if self.scrub_deadline().is_some_and(|due| due <= self.now) {
             self.scrub(out);
         }
         if self.participates() {
@@ -680,9 +693,9 @@ impl<S: Service> Node<S> {
         let is_urgent = self.has_urgent_output();
         if self.participates() {
             if let Some(recorded) = self.recorded_time() {
-                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.member.voters()), recorded);
+                self.replica.set_wall_clock_time(self.clocks.median(self.id(), self.replica.member.voters()), recorded);
             }
-            self.admit_queued(out);
+            self.check_queued_writes(out);
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             let execution_time = |caller: CallerRef<'_>, payload: &[u8]| {
@@ -746,18 +759,19 @@ impl<S: Service> Node<S> {
     }
 
     /// Stops leading, rejects all waiting requests, and closes the connections of clients.
-    fn end_service(&mut self, out: &mut Vec<Output>) {
+    fn stop_serving(&mut self, out: &mut Vec<Output>) {
         if self.participates() {
             self.with_context(out, Replica::shut_down);
         }
         let reason = CloseReason::Stopping;
-        out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why: reason }));
+        out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, reason }));
     }
 
     fn begin_stop(&mut self, out: &mut Vec<Output>) {
-        self.end_service(out);
+        self.stop_serving(out);
         if self.phase != Phase::Stopping {
-            self.last_snapshot = (self.participates() && self.config.options.check_replay).then_some(self.now);
+            self.shutdown_snapshot_progress_at =
+                (self.participates() && self.config.options.check_replay).then_some(self.now);
             self.cancel_snapshot();
         }
         self.phase = Phase::Stopping;
@@ -775,14 +789,14 @@ impl<S: Service> Node<S> {
             Phase::Stopping if self.quarantine.is_some() => return self.stop_in_quarantine(out),
             _ => {}
         }
-        if self.phase == Phase::Opening && self.journal.ready() {
+        if self.phase == Phase::Opening && self.journal.is_ready() {
             self.phase = Phase::Running;
             self.with_context(out, Replica::start);
         }
         self.with_context(out, Replica::release);
         if self.phase == Phase::Running {
             self.advance_snapshots(out);
-            self.with_context(out, Replica::send_evicted);
+            self.with_context(out, Replica::send_evicted_batches);
             // Either of the two calls above may have committed the rest of the epoch, which invalidates the confirmed
             // reads.
             self.with_context(out, Replica::end_epoch);
@@ -792,14 +806,16 @@ impl<S: Service> Node<S> {
             self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
         self.is_execution_deferred = defers_execution && is_urgent;
         if !defers_execution {
-            self.execute_all(out);
+            self.execute_and_open_window(out);
         }
         let applied = self.applied;
         self.with_context(out, |replica, context| replica.evict(context, applied));
         if self.phase == Phase::Running {
-            self.with_context(out, |replica, context| replica.catch_up.reload(context, &replica.member, applied));
+            self.with_context(out, |replica, context| {
+                replica.catch_up.reload_spilled(context, &replica.member, applied)
+            });
         }
-        self.journal.limit_log(
+        self.journal.enforce_log_limit(
             self.now,
             self.phase == Phase::Running && !self.replica.catch_up.has_stalled_transfer(),
             out,
@@ -808,13 +824,13 @@ impl<S: Service> Node<S> {
         self.update_availability(out, progress);
         self.collect_reads(out);
         self.announce_members(out);
-        if self.replica.retirement.is_some() {
-            let reason = self.replica.retirement.take();
+        if self.replica.quarantine_reason.is_some() {
+            let reason = self.replica.quarantine_reason.take();
             return self.set_quarantine(out, reason);
         }
         match self.replica.take_fault() {
             Some(fault) => return self.stop(out, Output::Fence(fault)),
-            None if self.is_outgrown() => {
+            None if self.is_too_small_for_state() => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }
             None => {}
@@ -826,7 +842,7 @@ impl<S: Service> Node<S> {
             self.begin_stop(out);
         }
         if self.phase == Phase::Stopping {
-            self.advance_last_snapshot(out);
+            self.advance_shutdown_snapshot(out);
             if self.is_ready_to_stop(out) {
                 self.stop(out, Output::Stopped);
             }
@@ -880,7 +896,7 @@ impl<S: Service> Node<S> {
 
     /// Executes what is committed, and lets a new leader accept requests once it has applied the entries
     /// that it recovered in phase 1.
-    fn execute_all(&mut self, out: &mut Vec<Output>) {
+    fn execute_and_open_window(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
             self.replica.set_version(self.machine.service().version());
@@ -889,7 +905,7 @@ impl<S: Service> Node<S> {
                 break;
             }
             if self.origin().is_waiting() {
-                return self.replica.schedule_start(Batch::start(self.clocks.unix_ns));
+                return self.replica.schedule_start_batch(Batch::start(self.clocks.unix_ns));
             }
             let log_time = self.machine.log_time();
             self.replica.adopt_capacities(self.machine.capacities().clone());
@@ -918,16 +934,16 @@ impl<S: Service> Node<S> {
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.replies);
             let has_commands = !batch.is_empty();
             if has_commands {
-                self.replica.start_ttls(self.now, index, self.machine.log_time());
+                self.replica.record_ttl_start(self.now, index, self.machine.log_time());
             }
             if has_commands || self.machine.revision() != revision_before {
                 self.replica.last_write = (index, self.now);
                 if self.config.options.check_replay && !self.machine.is_corrupt() {
-                    self.journal.set_state(StateHash { index, hash: state_hash });
+                    self.journal.set_state_hash(StateHash { index, hash: state_hash });
                 }
             }
             self.applied = index;
-            self.memory.state_hash = state_hash;
+            self.memory_checks.state_hash = state_hash;
             self.batch_work += self.watches.observe_changes(self.machine.service());
             self.batch_work += self.machine.service().work() - work_before;
             self.replica.peer_evidence.record_state_hash(index, state_hash);
@@ -954,8 +970,8 @@ impl<S: Service> Node<S> {
     /// Abandoning those writes is safe, because their records were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
-        self.replica.is_settled()
-            && self.last_snapshot.is_none()
+        self.replica.has_no_withheld_effects()
+            && self.shutdown_snapshot_progress_at.is_none()
             && !self.journal.wants_flush()
             && !self.journal.is_writing()
             && self.journal.close(self.now, out)
@@ -1007,7 +1023,7 @@ fn check_recovered(recovered: &Recovered) -> Result<(), OpenError> {
 /// The configuration of the epoch in which the recovered node votes, without addresses; `None` if that configuration
 /// cannot result from changes to `genesis`.
 fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
-    let Some(EnteredEpoch { first, draft: spec, disks, .. }) = recovered.identity.entered.as_deref() else {
+    let Some(EnteredEpoch { first, spec, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(EpochConfiguration::genesis(genesis.clone()));
     };
     let configuration = genesis.with_spec(spec.clone(), disks).ok()?;

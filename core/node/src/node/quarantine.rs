@@ -33,16 +33,16 @@ impl<S: Service> Node<S> {
         };
         // The gateway's watches outlive its connections, and must move to another member.
         self.watches.reject_all(out);
-        self.end_service(out);
+        self.stop_serving(out);
         for connection in Vec::from_iter(self.connections.keys().copied()) {
             self.forget_connection(connection);
         }
-        let ticket = match reason.mark() {
+        let ticket = match reason.marker_incarnation() {
             Some(mark) => self.journal.retire(mark),
             None => self.journal.ticket(),
         };
         self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
-        self.last_snapshot = None;
+        self.shutdown_snapshot_progress_at = None;
         self.availability = Availability::starting(self.now);
         self.quarantine = Some((reason, Some(ticket)));
         self.is_execution_deferred = false;
@@ -50,7 +50,7 @@ impl<S: Service> Node<S> {
 
     pub(super) fn report_quarantine(&mut self, out: &mut Vec<Output>) {
         if let Some((reason, ticket)) = &mut self.quarantine
-            && ticket.take_if(|ticket| self.journal.covers(*ticket)).is_some()
+            && ticket.take_if(|ticket| self.journal.is_durable(*ticket)).is_some()
         {
             out.push(Output::Event(NodeEvent::Quarantined(reason.clone())));
         }

@@ -25,7 +25,7 @@ pub(super) struct ReadyReads {
     queue: FairQueue<Read>,
     /// The slow clients, with their deferred reads. A client is slow from when its send buffer is full until the buffer
     /// has drained and no deferred read is left.
-    slow: BTreeMap<ConnectionId, SlowClient>,
+    slow_clients: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
     deferred_bytes: Shares,
     /// Clients in `slow` whose send buffer has drained. They are served round-robin.
@@ -55,7 +55,7 @@ impl ReadyReads {
 
     /// Queues a read. Rejects it if too many reads or bytes are queued already.
     pub fn push(&mut self, read: Read, options: &Options) -> Result<(), RejectedRead> {
-        if self.slow.contains_key(&read.connection) {
+        if self.slow_clients.contains_key(&read.connection) {
             return self.defer(read, &options.limits);
         }
         let tenant = read.tenant();
@@ -77,25 +77,25 @@ impl ReadyReads {
     /// all other reads.
     pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RejectedRead>> {
         while let Some(read) = self.queue.pop_front() {
-            if !self.slow.contains_key(&read.connection) {
+            if !self.slow_clients.contains_key(&read.connection) {
                 return Some(Ok(read));
             }
             if let Err(rejected) = self.defer(read, limits) {
                 return Some(Err(rejected));
             }
         }
-        self.next_slow().map(Ok)
+        self.next_slow_client_read().map(Ok)
     }
 
     /// The next read from a slow client whose send buffer has drained.
-    pub fn next_slow(&mut self) -> Option<Read> {
+    pub fn next_slow_client_read(&mut self) -> Option<Read> {
         let connection = self.drained_clients.pop_front()?;
-        let slow = self.slow.get_mut(&connection).expect("a drained client is in `slow`");
+        let slow = self.slow_clients.get_mut(&connection).expect("a drained client is in `slow`");
         let read = slow.reads.pop_front().expect("a drained client has a waiting read");
         slow.bytes -= memory_bytes(&read);
         self.deferred_bytes.subtract(read.tenant(), memory_bytes(&read));
         if slow.reads.is_empty() {
-            self.slow.remove(&connection);
+            self.slow_clients.remove(&connection);
         } else {
             self.drained_clients.push_back(connection);
         }
@@ -103,7 +103,7 @@ impl ReadyReads {
     }
 
     fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RejectedRead> {
-        let slow = self.slow.get_mut(&read.connection).expect("both callers have found the client in `slow`");
+        let slow = self.slow_clients.get_mut(&read.connection).expect("both callers have found the client in `slow`");
         if slow.bytes >= limits.slow_client_bytes {
             return Err(RejectedRead { read, limit: Some(Limit::SlowClientBytes) });
         }
@@ -120,34 +120,38 @@ impl ReadyReads {
     }
 
     /// Records the state of a client's send buffer: `open` is false if the buffer is full, and true if it has drained.
-    pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
+    pub fn set_flow_control(&mut self, connection: ConnectionId, open: bool) {
         self.drained_clients.retain(|other| *other != connection);
         if !open {
-            self.slow.entry(connection).or_default();
-        } else if self.slow.get(&connection).is_some_and(|slow| slow.reads.is_empty()) {
-            self.slow.remove(&connection);
-        } else if self.slow.contains_key(&connection) {
+            self.slow_clients.entry(connection).or_default();
+        } else if self.slow_clients.get(&connection).is_some_and(|slow| slow.reads.is_empty()) {
+            self.slow_clients.remove(&connection);
+        } else if self.slow_clients.contains_key(&connection) {
             self.drained_clients.push_back(connection);
         }
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.queue.iter().map(|read| read.connection).chain(self.slow.keys().chain(&self.drained_clients).copied())
+        self.queue
+            .iter()
+            .map(|read| read.connection)
+            .chain(self.slow_clients.keys().chain(&self.drained_clients).copied())
     }
 
     pub fn audit(&self) -> AuditResult {
         let bytes = |reads: &VecDeque<Read>| reads.iter().map(memory_bytes).sum::<usize>();
-        self.slow
+        self.slow_clients
             .values()
             .try_for_each(|slow| audit::compare("bytes of a slow client", slow.bytes, bytes(&slow.reads)))?;
-        let deferred = self.slow.values().flat_map(|slow| &slow.reads).map(|read| (read.tenant(), memory_bytes(read)));
+        let deferred =
+            self.slow_clients.values().flat_map(|slow| &slow.reads).map(|read| (read.tenant(), memory_bytes(read)));
         audit::compare("bytes of deferred reads", &self.deferred_bytes, &deferred.collect())?;
         self.queue.audit(memory_bytes)
     }
 
     /// Drops the read requests of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
-        for read in self.slow.remove(&connection).into_iter().flat_map(|slow| slow.reads) {
+        for read in self.slow_clients.remove(&connection).into_iter().flat_map(|slow| slow.reads) {
             self.deferred_bytes.subtract(read.tenant(), memory_bytes(&read));
         }
         self.drained_clients.retain(|other| *other != connection);
@@ -164,7 +168,7 @@ fn memory_bytes(read: &Read) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::reads::Purpose;
+    use crate::replica::reads::ReadPurpose;
     use crate::time::Time;
     use alloc::{vec, vec::Vec};
 
@@ -172,7 +176,7 @@ mod tests {
         let payload = Bytes::from(vec![0; bytes]);
         Read {
             connection: ConnectionId(connection),
-            purpose: Purpose::Query(tag),
+            purpose: ReadPurpose::Query(tag),
             caller: Default::default(),
             payload,
             at: Time::ZERO,
@@ -184,7 +188,7 @@ mod tests {
     }
 
     fn tag_of(read: &Read) -> u64 {
-        let Purpose::Query(tag) = read.purpose else { panic!("{read:?}") };
+        let ReadPurpose::Query(tag) = read.purpose else { panic!("{read:?}") };
         tag
     }
 
@@ -199,19 +203,19 @@ mod tests {
         for tag in 0..9 {
             ready.push(read(tag % 3, tag, 10), &options(9)).unwrap();
         }
-        slow.iter().for_each(|slow| ready.set_flow(*slow, false));
+        slow.iter().for_each(|slow| ready.set_flow_control(*slow, false));
         assert_eq!(drain_tags(&mut ready), [0, 3, 6]);
         assert!(ready.is_empty(), "nothing can be answered");
 
-        slow.iter().for_each(|slow| ready.set_flow(*slow, true));
+        slow.iter().for_each(|slow| ready.set_flow_control(*slow, true));
         ready.push(read(0, 9, 10), &options(9)).unwrap();
         ready.push(read(1, 10, 10), &options(9)).unwrap();
-        assert_eq!(ready.next_slow().map(|read| tag_of(&read)), Some(1));
-        ready.set_flow(slow[1], false);
+        assert_eq!(ready.next_slow_client_read().map(|read| tag_of(&read)), Some(1));
+        ready.set_flow_control(slow[1], false);
         assert_eq!(drain_tags(&mut ready), [9, 4, 7, 10]);
-        ready.set_flow(slow[1], true);
+        ready.set_flow_control(slow[1], true);
         assert_eq!(drain_tags(&mut ready), [2, 5, 8]);
-        assert_eq!((ready.slow.len(), ready.queue.bytes(), ready.deferred_bytes.total()), (0, 0, 0));
+        assert_eq!((ready.slow_clients.len(), ready.queue.bytes(), ready.deferred_bytes.total()), (0, 0, 0));
     }
 
     #[test]
@@ -235,13 +239,13 @@ mod tests {
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);
         // Once client 1 turns out to be slow, most of its queued reads are rejected, which empties the shared queue.
-        ready.set_flow(ConnectionId(1), false);
+        ready.set_flow_control(ConnectionId(1), false);
         ready.push(read(0, 1, 10), &options(10_000)).unwrap_err();
         let (rejected, served): (Vec<_>, Vec<_>) =
             core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).partition(Result::is_err);
         assert_eq!((rejected.len(), served.len(), ready.queue.bytes()), (504, 0, 0));
         for connection in 2..100 {
-            ready.set_flow(ConnectionId(connection), false);
+            ready.set_flow_control(ConnectionId(connection), false);
             fill(&mut ready, connection, 1 << 17, 10_000);
         }
         let bytes_max = Limits::DEFAULT.ready_read_bytes;

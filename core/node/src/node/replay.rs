@@ -49,10 +49,10 @@ pub(crate) struct StateReplay<S> {
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
     /// The corrupt snapshot, if its state was rebuilt from the log.
-    pub rebuilt: Option<SnapshotMeta>,
+    pub rebuilt_snapshot: Option<SnapshotMeta>,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
-    pub recorded: RecordedHashes,
+    pub recorded_hashes: RecordedHashes,
     /// Whether peers can repair a corrupt snapshot and resend the log after it. This is false in disaster recovery,
     /// which therefore keeps the batches after a corrupt snapshot in memory.
     pub has_peers: bool,
@@ -73,8 +73,8 @@ impl<S: Service> StateReplay<S> {
             machine: blank,
             history: ConfigurationHistory::new(genesis.clone()),
             trace: keeps_trace.then(Vec::new),
-            rebuilt: None,
-            recorded: RecordedHashes::default(),
+            rebuilt_snapshot: None,
+            recorded_hashes: RecordedHashes::default(),
             has_peers: true,
             bytes_max: config.options.opening_bytes_max,
             is_too_large: false,
@@ -91,7 +91,7 @@ impl<S: Service> StateReplay<S> {
     }
 
     /// A new, empty state, as before index 1. Must be called before anything has been restored.
-    fn blank(&self) -> Machine<S> {
+    fn empty_machine(&self) -> Machine<S> {
         let genesis = &self.history.epoch_after(Index::ZERO).configuration;
         let mut service = self.machine.service().blank();
         service.configure(genesis);
@@ -118,13 +118,13 @@ impl<S: Service> Replay for StateReplay<S> {
         if self.is_too_large {
             return;
         }
-        let mut machine = self.blank();
+        let mut machine = self.empty_machine();
         let mut history = self.history.clone();
         let meta = salvage::replay_from_start(disk, |index, batch| {
             execute_batch((&mut machine, &mut history), index, batch, &mut Vec::new(), &mut Vec::new());
         });
-        self.rebuilt = meta.filter(|meta| meta.state_hash == machine.state_hash());
-        if self.rebuilt.is_some() {
+        self.rebuilt_snapshot = meta.filter(|meta| meta.state_hash == machine.state_hash());
+        if self.rebuilt_snapshot.is_some() {
             self.machine = machine;
             self.history = history;
         }
@@ -135,8 +135,8 @@ impl<S: Service> Replay for StateReplay<S> {
     }
 
     fn expect(&mut self, state: StateHash) {
-        self.recorded.pending.push_back(state);
-        self.recorded.check(self.machine.applied(), self.machine.state_hash());
+        self.recorded_hashes.pending.push_back(state);
+        self.recorded_hashes.check(self.machine.applied(), self.machine.state_hash());
     }
 
     fn spill(&mut self, index: Index, batch: &Batch, held_bytes: usize) -> bool {
@@ -151,7 +151,7 @@ impl<S: Service> Replay for StateReplay<S> {
         let mut discarded = Vec::new();
         let out = self.trace.as_mut().unwrap_or(&mut discarded);
         let hash = execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut Vec::new());
-        self.recorded.check(index, hash);
+        self.recorded_hashes.check(index, hash);
         true
     }
 }

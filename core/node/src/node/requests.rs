@@ -5,7 +5,7 @@ use crate::{
     batch::Command,
     caller::{
         Caller, CallerRef,
-        permissions::{Action, ClusterPermission, Denial, RequiredAuthorization, USE_OF_SESSION},
+        permissions::{Action, ClusterPermission, Denial, RequiredAuthorization, SESSION_DENIAL_TEXT},
     },
     ids::{ConnectionId, NodeId},
     interface::{NodeEvent, Output},
@@ -17,7 +17,7 @@ use crate::{
     node::histogram::Latencies,
     replica::{
         flow::{admission::Request, waiter::Waiter},
-        reads::{Purpose, Read},
+        reads::{Read, ReadPurpose},
         step_context::StepContext,
     },
     service::{
@@ -79,9 +79,11 @@ impl<S: Service> Node<S> {
                 self.submit(out, session_request(waiter, caller, Command::KeepAlive { session }))
             }
             Body::Close { session } => self.submit(out, session_request(waiter, caller, Command::Close { session })),
-            Body::Read { mode, payload } => {
-                self.read(out, mode, Read { connection, purpose: Purpose::Query(tag), caller, payload, at: self.now })
-            }
+            Body::Read { mode, payload } => self.read(
+                out,
+                mode,
+                Read { connection, purpose: ReadPurpose::Query(tag), caller, payload, at: self.now },
+            ),
             Body::Hello => {
                 Ok(Some(ClientResponse::Welcome { tag, node: self.config.node, leader: self.replica.member.leader() }))
             }
@@ -100,10 +102,10 @@ impl<S: Service> Node<S> {
                 self.watches.remove((connection, tag));
                 Ok(Some(ClientResponse::Done { tag }))
             }
-            Body::Admin(request) => self.administer(out, (connection, tag), caller, request),
-            Body::Relay { to, request } => {
-                self.check_relay(to, &request).and_then(|()| self.administer(out, (connection, tag), caller, *request))
-            }
+            Body::Admin(request) => self.handle_admin_request(out, (connection, tag), caller, request),
+            Body::Relay { to, request } => self
+                .check_relay(to, &request)
+                .and_then(|()| self.handle_admin_request(out, (connection, tag), caller, *request)),
         };
         match result {
             Ok(None) => {}
@@ -159,7 +161,7 @@ impl<S: Service> Node<S> {
         match body {
             _ if !self.machine.service().auth_status().is_enabled => caller,
             Body::Register | Body::RequestOffer | Body::KeepAlive { .. } | Body::Close { .. } => Caller::member(),
-            Body::Write { .. } => caller.relayed(),
+            Body::Write { .. } => caller.as_relayed(),
             _ => caller,
         }
     }
@@ -178,7 +180,7 @@ impl<S: Service> Node<S> {
             return Err(Rejection::NotReady);
         }
         if self.is_too_far_behind_for(&request) {
-            return Err(self.redirection());
+            return Err(self.redirect_rejection());
         }
         let service = self.machine.service();
         let caller = request.caller.borrowed();
@@ -186,9 +188,14 @@ impl<S: Service> Node<S> {
         if let Err(denial) = service.identify(caller) {
             if self.replica.member.role() == ReportedRole::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
-                return Err(report_denial(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
-            } else if request.waiter.can_change_member() {
-                return self.recheck_later(out, request);
+                return Err(report_denial(
+                    out,
+                    &request.caller,
+                    denial,
+                    summary.as_deref().unwrap_or(SESSION_DENIAL_TEXT),
+                ));
+            } else if request.waiter.can_follow_redirect() {
+                return self.defer_rejection(out, request);
             }
             // A request of the gateway is forwarded, but at a limited rate. The
             // limit is needed because the gateway lets some unknown users through: if an HTTP request has no body, the
@@ -216,7 +223,7 @@ impl<S: Service> Node<S> {
         let may_be_stale = matches!(rejection, Rejection::Alarm(_) | Rejection::Full { .. });
         let Waiter::Client { connection, .. } = request.waiter else { return Err(rejection) };
         if may_be_stale && self.replica.member.role() != ReportedRole::Leader && !connection.is_local() {
-            return self.recheck_later(out, request);
+            return self.defer_rejection(out, request);
         }
         // The gateway follows such a rejection with a read and a retry. Only the read counts against the user's limit.
         let caller = request.caller.borrowed();
@@ -229,23 +236,24 @@ impl<S: Service> Node<S> {
         Err(rejection)
     }
 
-    /// Postpones the rejection of a command: see [`Purpose::Recheck`]. Without forwarding, the client is redirected.
+    /// Postpones the rejection of a command: see [`ReadPurpose::Recheck`]. Without forwarding, the client is
+    /// redirected.
     #[cold]
-    fn recheck_later(
+    fn defer_rejection(
         &mut self,
         out: &mut Vec<Output>,
         Request { waiter, caller, command, .. }: Request,
     ) -> RequestOutcome {
         match waiter {
-            Waiter::Client { connection, request, at } if self.replica.member.forwards_for(connection) => {
+            Waiter::Client { connection, request, at } if self.replica.member.forwards_for_client(connection) => {
                 // A caller without a login must not occupy memory.
                 let is_known = self.machine.service().identify(caller.borrowed()).is_ok();
                 let payload = command.payload().filter(|_| is_known).unwrap_or_default();
-                let read = Read { connection, purpose: Purpose::Recheck(request), caller, payload, at };
+                let read = Read { connection, purpose: ReadPurpose::Recheck(request), caller, payload, at };
                 self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read));
                 Ok(None)
             }
-            _ => Err(self.redirection()),
+            _ => Err(self.redirect_rejection()),
         }
     }
 
@@ -255,7 +263,7 @@ impl<S: Service> Node<S> {
         let service = self.machine.service();
         let caller = read.caller.borrowed();
         let rejection = match service.identify(caller) {
-            Err(denial) => report_denial(out, &read.caller, denial, USE_OF_SESSION),
+            Err(denial) => report_denial(out, &read.caller, denial, SESSION_DENIAL_TEXT),
             Ok(_) if read.payload.is_empty() => Rejection::NotReady,
             Ok(_) => self.check_write(caller, &read.payload).err().unwrap_or(Rejection::NotReady),
         };
@@ -272,7 +280,7 @@ impl<S: Service> Node<S> {
     /// At a leader, rejects the queued writes that some member could not execute. The retry of an executed write is
     /// exempt, because it only fetches the stored reply.
     #[inline]
-    pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn check_queued_writes(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, machine, .. } = self;
         replica.check_queued(&mut StepContext { now: *now, rng, journal, out }, |request, binaries| {
             match &request.command {
@@ -324,7 +332,7 @@ impl<S: Service> Node<S> {
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
         if mode != ReadMode::Stale && self.is_behind() {
-            return Err(self.redirection());
+            return Err(self.redirect_rejection());
         }
         let is_ready = match mode {
             ReadMode::Stale => self.serves_reads() && !self.has_outdated_permissions(read.caller.borrowed()),
@@ -348,13 +356,13 @@ impl<S: Service> Node<S> {
                 self.with_context(out, |replica, context| replica.reads.read(context, &replica.member, read))
             }
             ReadMode::Participant => self
-                .with_context(out, |replica, context| replica.reads.participant_read(context, &replica.member, read)),
+                .with_context(out, |replica, context| replica.reads.accept_quorum_read(context, &replica.member, read)),
             ReadMode::Stale => self.queue_read(out, read),
         }
         Ok(None)
     }
 
-    fn administer(
+    fn handle_admin_request(
         &mut self,
         out: &mut Vec<Output>,
         (connection, tag): (ConnectionId, u64),
@@ -372,7 +380,7 @@ impl<S: Service> Node<S> {
         // A node that cannot finish opening still serves backups, because it may hold the last copy of the data.
         let is_rescue = matches!(request, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. })
             && self.phase == Phase::Opening
-            && self.journal.lacks_storage();
+            && self.journal.is_storage_unavailable();
         match request {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
@@ -390,7 +398,9 @@ impl<S: Service> Node<S> {
                 });
                 Ok(None)
             }
-            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_permissions_of(caller.borrowed()) => {
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }
+                if !self.has_current_permissions_of(caller.borrowed()) =>
+            {
                 Err(Rejection::NotReady)
             }
             Admin::Snapshot { above } => {
@@ -425,7 +435,7 @@ impl<S: Service> Node<S> {
             service.authorize(caller.borrowed(), action).map_err(report)
         })?;
         let is_served = self.follows_log() || self.machine.service().is_stale_watch(watch);
-        if is_served { Ok(()) } else { Err(self.redirection()) }
+        if is_served { Ok(()) } else { Err(self.redirect_rejection()) }
     }
 
     /// Whether this member receives the cluster's new entries, although it may apply them late.
@@ -474,7 +484,7 @@ impl<S: Service> Node<S> {
         if !self.serves_reads() {
             return;
         }
-        if let Some(read) = self.ready_reads.next_slow() {
+        if let Some(read) = self.ready_reads.next_slow_client_read() {
             self.respond_to_read(out, &read);
         }
         let mut spent = 0;
@@ -483,7 +493,8 @@ impl<S: Service> Node<S> {
             match read {
                 Ok(read) => {
                     let before = self.machine.service().work();
-                    let work = work::sending(self.respond_to_read(out, &read)) + self.machine.service().work() - before;
+                    let work = work::cost_of_sending(self.respond_to_read(out, &read)) + self.machine.service().work()
+                        - before;
                     self.ready_reads.charge(read.tenant(), work::as_bytes(work));
                     spent += work;
                 }
@@ -497,7 +508,7 @@ impl<S: Service> Node<S> {
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
     fn respond_to_read(&mut self, out: &mut Vec<Output>, read: &Read) -> usize {
-        let Read { connection, purpose: Purpose::Query(tag), caller, payload, at } = read else {
+        let Read { connection, purpose: ReadPurpose::Query(tag), caller, payload, at } = read else {
             self.recheck(out, read);
             return 0;
         };
@@ -508,7 +519,7 @@ impl<S: Service> Node<S> {
             return 0;
         }
         if let Some(description) = service.describe(payload, &[]) {
-            out.push(Output::Event(NodeEvent::AuditedRead { caller: caller.clone(), what: description.into() }));
+            out.push(Output::Event(NodeEvent::AuditedRead { caller: caller.clone(), description: description.into() }));
         }
         let mut reply = Vec::new();
         service.query_at(self.leader_time(), payload, &mut reply);

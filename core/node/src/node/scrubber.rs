@@ -56,7 +56,7 @@ impl Scrubber {
 
 impl<S: Service> Node<S> {
     /// When the next step is due. A node that cannot finish opening serves reads, so its memory is checked too.
-    pub(super) fn scrub_due(&self) -> Option<Time> {
+    pub(super) fn scrub_deadline(&self) -> Option<Time> {
         self.scrubber.as_ref().filter(|_| self.serves_reads()).map(|scrubber| scrubber.next_step_at)
     }
 
@@ -87,7 +87,7 @@ impl<S: Service> Node<S> {
 
     /// Slows the scrubber down if `op` was its read and took long. The delay is capped, so that a single hanging read
     /// does not hold up the rest of the pass.
-    pub(super) fn time_scrub_read(&mut self, op: OpId) {
+    pub(super) fn record_scrub_read_time(&mut self, op: OpId) {
         if let Some(scrubber) = &mut self.scrubber
             && let Some((_, since)) = scrubber.read.take_if(|(read, _)| *read == op)
         {
@@ -98,11 +98,11 @@ impl<S: Service> Node<S> {
     }
 
     pub fn scrub_status(&self) -> ScrubStatus {
-        let (found, corrupted) = self.journal.corruption();
+        let (found, corrupted) = self.journal.corruption_status();
         ScrubStatus {
             passes: self.scrubber.as_ref().map_or(0, |scrubber| scrubber.passes),
             age: self.scrubber.as_ref().map(|scrubber| self.now.since(scrubber.checked_at)),
-            found,
+            corrupt_files: found,
             unrepaired: corrupted.first().map(ToString::to_string),
         }
     }
@@ -122,7 +122,7 @@ mod tests {
         for step in 1..=FAST_STEPS {
             node.scrub(&mut Vec::new());
             let pauses = if step < FAST_STEPS { 1 } else { PAUSES_PER_SLOW_STEP };
-            assert_eq!(node.scrub_due(), Some(node.now + pause.times(pauses)), "step {step}");
+            assert_eq!(node.scrub_deadline(), Some(node.now + pause.times(pauses)), "step {step}");
         }
     }
 }

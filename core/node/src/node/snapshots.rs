@@ -46,7 +46,9 @@ impl<S: Service> Node<S> {
     pub(super) fn has_snapshot_work(&self) -> bool {
         let is_running = self.phase == Phase::Running;
         is_running && self.replica.catch_up.wants_compaction(&self.replica.member)
-            || self.snapshotter.is_some() && self.journal.wants_block() && (is_running || self.last_snapshot.is_some())
+            || self.snapshotter.is_some()
+                && self.journal.wants_block()
+                && (is_running || self.shutdown_snapshot_progress_at.is_some())
             || self.memory_snapshot.as_ref().is_some_and(|snapshot| snapshot.offer().is_none())
     }
 
@@ -74,7 +76,7 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running
             && !self.is_encoding_in_memory()
             && self.with_context(out, |replica, context| {
-                replica.catch_up.snapshot_is_due(context, &replica.member, index, state_bytes)
+                replica.catch_up.is_snapshot_due(context, &replica.member, index, state_bytes)
             })
         {
             self.begin_snapshot(out, index);
@@ -99,14 +101,14 @@ impl<S: Service> Node<S> {
             snapshotter.state_hash(),
             self.replica.member.log().hash_at(index).expect("the state is in the log's range"),
         );
-        self.journal.build_snapshot(index, hashes, self.config.options.snapshot_block, out);
+        self.journal.start_snapshot(index, hashes, self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
         out.push(Output::Event(NodeEvent::SnapshotBegun { index }));
     }
 
     /// Whether the cluster's data is about to exhaust this member's memory or disk, and the cluster does not limit its
     /// size for this member.
-    pub(super) fn is_outgrown(&self) -> bool {
+    pub(super) fn is_too_small_for_state(&self) -> bool {
         let options = &self.config.options;
         let received = self.restorer.as_ref().map(Restorer::service);
         let bytes = |service: &S| service.size() + service.history_size();
@@ -137,10 +139,12 @@ impl<S: Service> Node<S> {
     pub(super) fn advance_snapshots(&mut self, out: &mut Vec<Output>) {
         self.deliver_blocks(out);
         self.restore(out);
-        if let Some(meta) = self.journal.take_finalized() {
+        if let Some(meta) = self.journal.take_finalized_snapshot() {
             self.snapshot_finalized(out, &meta);
         }
-        self.with_context(out, |replica, context| replica.catch_up.continue_receiving(context, &replica.member));
+        self.with_context(out, |replica, context| {
+            replica.catch_up.continue_receiving_snapshot(context, &replica.member)
+        });
         if !self.replica.catch_up.has_snapshot_transfer() {
             self.restorer = None;
         }
@@ -232,13 +236,15 @@ impl<S: Service> Node<S> {
             self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = meta.index;
-            self.memory.state_hash = meta.state_hash;
+            self.memory_checks.state_hash = meta.state_hash;
             self.with_context(out, |replica, context| replica.install(context, meta, history));
         } else {
             let index = meta.index;
             let state_hash = meta.state_hash;
             out.push(Output::Event(NodeEvent::SnapshotTaken { index, state_hash }));
-            self.with_context(out, |replica, context| replica.catch_up.continue_receiving(context, &replica.member));
+            self.with_context(out, |replica, context| {
+                replica.catch_up.continue_receiving_snapshot(context, &replica.member)
+            });
             self.replica.catch_up.compact_to(&self.replica.member, index);
         }
     }
@@ -297,7 +303,7 @@ impl<S: Service> Node<S> {
             return Err(Rejection::Invalid(NO_STATE.to_string()));
         }
         // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
-        if index_min <= self.applied && self.journal.lacks_storage() {
+        if index_min <= self.applied && self.journal.is_storage_unavailable() {
             self.request_memory_snapshot(out);
         } else if index_min <= self.applied {
             self.replica.catch_up.request_snapshot(index_min);
@@ -317,7 +323,7 @@ impl<S: Service> Node<S> {
 
     /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
-        while let Some((meta, number, read)) = self.journal.take_read() {
+        while let Some((meta, number, read)) = self.journal.take_block_read() {
             if read == BlockRead::Corrupted {
                 self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
                 out.push(Output::Event(NodeEvent::SnapshotLost { index: meta.index }));

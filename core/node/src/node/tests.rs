@@ -5,25 +5,25 @@ use super::*;
 use crate::{
     message::{Admin, ClientRequest, ClientResponse, ReadMode, Rejection},
     ram::cluster::RamCluster,
-    service::tape::Tape,
+    service::tape::RecordingService,
 };
 use bytes::Bytes;
 
 /// Three idle members. The first one leads.
-pub(crate) fn cluster() -> RamCluster<Tape> {
-    let mut cluster = RamCluster::new(3, Tape::default());
+pub(crate) fn cluster() -> RamCluster<RecordingService> {
+    let mut cluster = RamCluster::new(3, RecordingService::default());
     cluster.run_for(Nanos::secs(1));
     cluster
 }
 
-impl RamCluster<Tape> {
+impl RamCluster<RecordingService> {
     /// Takes a node out, so that its outputs have no effect.
-    pub(crate) fn take(mut self, id: u8) -> Node<Tape> {
+    pub(crate) fn take(mut self, id: u8) -> Node<RecordingService> {
         self.member(NodeId(id)).node.take().unwrap()
     }
 }
 
-impl Node<Tape> {
+impl Node<RecordingService> {
     pub(crate) fn with_test_context<R>(&mut self, act: impl FnOnce(&mut Replica, &mut StepContext) -> R) -> R {
         let mut out = Vec::new();
         act(

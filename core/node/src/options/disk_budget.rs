@@ -13,7 +13,7 @@ use crate::{configuration::capacity::Capacity, options::Options};
 
 impl Options {
     /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.
-    pub fn fit_disk(&mut self, bytes: u64) {
+    pub fn fit_to_disk_space(&mut self, bytes: u64) {
         // One share is a 32nd of the budget. It is at least 32 KiB, because a smaller segment would have no space for
         // records.
         let share = (bytes / 32).max(32 << 10) / 4096 * 4096;
@@ -45,7 +45,7 @@ mod tests {
     fn every_budget_gives_valid_options_and_a_large_one_keeps_the_segments() {
         for bytes in (0..64).map(|shift| u64::MAX >> shift) {
             let mut options = Options::default();
-            options.fit_disk(bytes);
+            options.fit_to_disk_space(bytes);
             options.check().unwrap();
             assert_eq!(options.journal.segment_bytes == 64 << 20, bytes >= 2 << 30);
         }

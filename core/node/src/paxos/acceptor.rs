@@ -39,7 +39,7 @@ use alloc::vec::Vec;
 
 /// Records up to `through` may be lost, and the journal cannot tell which.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loss {
+pub(super) struct LostRecords {
     through: Index,
     /// The loss is repaired once the commit index reaches this index. `None` until a bound is known.
     repair_target: Option<Index>,
@@ -53,7 +53,7 @@ impl<R: RoleState> Paxos<R> {
     }
 
     pub fn is_promise_durable(&self, journal: &Journal) -> bool {
-        journal.covers(self.promise_ticket)
+        journal.is_durable(self.promise_ticket)
     }
 
     /// Checks whether this member may act on a peer's message of `view`. If the view is above the current promise, the
@@ -111,7 +111,7 @@ impl<R: RoleState> Paxos<R> {
         assert!(view == self.promised, "has_promised: a report follows its promise");
         let end = self.log.last().next().max(from);
         // Older indexes are covered by `compacted_through`.
-        let mut to = from.max(self.log.first_remembered()).min(end);
+        let mut to = from.max(self.log.first_index_with_digest()).min(end);
         let mut entries = Vec::new();
         while to < end && entries.len() < entries_max {
             entries.extend(self.report_entry(to));
@@ -127,25 +127,25 @@ impl<R: RoleState> Paxos<R> {
             lost_through: self.loss.map_or(Index::ZERO, |loss| loss.through),
             entries,
         };
-        self.assert_hides_nothing(&promise);
+        self.assert_report_is_complete(&promise);
         promise
     }
 
     /// A candidate takes a missing entry in a report as proof that nothing was accepted at that index. Because safety
     /// depends on that, this function compares the report with the log once more before it is sent.
-    fn assert_hides_nothing(&self, promise: &Promise) {
+    fn assert_report_is_complete(&self, promise: &Promise) {
         assert!(promise.end > self.log.last(), "no_record: a report ends above the last record");
         assert!(promise.compacted_through >= self.log.base(), "not_compacted: a report says what is compacted");
         let admits_loss = self.loss.is_none_or(|loss| promise.lost_through >= loss.through);
         assert!(admits_loss, "nothing_lost: a report says what may be lost");
         debug_assert!(
-            self.shows_each_record(promise),
+            self.reports_each_record(promise),
             "was_accepted, nothing_newer, no_record: a report shows the log"
         );
     }
 
     /// Whether a chunk has exactly the newest record of each index in its range that is not compacted.
-    fn shows_each_record(&self, promise: &Promise) -> bool {
+    fn reports_each_record(&self, promise: &Promise) -> bool {
         let first = promise.from.max(self.log.base().next());
         (first.0..promise.to.0).map(Index).all(|index| {
             let position = promise.entries.binary_search_by_key(&index, |entry| entry.index).ok();
@@ -186,20 +186,20 @@ impl<R: RoleState> Paxos<R> {
             return Err(Diverged);
         }
         self.log.storage().unspill(index, &batch);
-        let old = self.log.at(index);
+        let old_entry = self.log.at(index);
         let acceptance = self.log.acceptance(index);
         // An entry that is in doubt is written again, so that its record is newer than every lost record.
-        let is_repeated = acceptance == Some((view, digest)) && old.is_intact();
+        let is_repeated = acceptance == Some((view, digest)) && old_entry.is_intact();
         if !is_repeated {
             // The header of a lost record may say that this batch is committed.
-            let committed = old.committed || old.unknown.as_ref().is_some_and(|unknown| unknown.committed);
-            if old.unknown.is_some() {
+            let committed = old_entry.committed || old_entry.unknown.as_ref().is_some_and(|unknown| unknown.committed);
+            if old_entry.unknown.is_some() {
                 recorder.emit_event(NodeEvent::Repaired { index });
             }
-            if committed && !old.committed {
-                recorder.emit_event(NodeEvent::Committed { index, digest, how: Learned::Journal });
+            if committed && !old_entry.committed {
+                recorder.emit_event(NodeEvent::Committed { index, digest, learned: Learned::Journal });
             }
-            let newest = acceptance.filter(|_| old.committed).map_or(view, |(accepted, _)| accepted.max(view));
+            let newest = acceptance.filter(|_| old_entry.committed).map_or(view, |(accepted, _)| accepted.max(view));
             self.log.put(index, LogEntry::intact(newest, batch.clone(), committed));
             recorder.journal().append(Record::Accepted { view, index, batch });
         }
@@ -233,7 +233,7 @@ impl<R: RoleState> Paxos<R> {
             // Extend the log, because a report covers only the log and a candidate must decide each index in doubt.
             self.log.put(through, LogEntry::default());
         }
-        self.loss = (through > Index::ZERO).then_some(Loss { through, repair_target });
+        self.loss = (through > Index::ZERO).then_some(LostRecords { through, repair_target });
     }
 
     /// Puts every index in doubt, because a peer has shown that a record which seemed torn had been acknowledged. The
@@ -277,8 +277,8 @@ impl<R: RoleState> Paxos<R> {
         if self.loss.take_if(|loss| loss.repair_target.is_some_and(|target| commit_index >= target)).is_some() {
             self.log.set_certain(true);
             self.sync_commit_index(recorder.journal());
-            recorder.journal().bound_loss(commit_index);
-            recorder.emit_event(NodeEvent::Whole);
+            recorder.journal().set_loss_bound(commit_index);
+            recorder.emit_event(NodeEvent::LogRepaired);
         }
     }
 }

@@ -47,7 +47,7 @@ impl<T> SyncQueue<T> {
 
     /// Removes and returns the oldest value, if its records are durable.
     pub fn pop(&mut self, journal: &Journal) -> Option<T> {
-        self.queue.pop_front_if(|(ticket, _)| journal.covers(*ticket)).map(|(_, value)| value)
+        self.queue.pop_front_if(|(ticket, _)| journal.is_durable(*ticket)).map(|(_, value)| value)
     }
 
     pub fn any(&self, matches: impl Fn(&T) -> bool) -> bool {

@@ -8,8 +8,8 @@
 //! | --- | --- | --- | --- |
 //! | [`Vote`] | this member has durably accepted this proposal | an `Accepted` message, or a completed sync ([`Acceptance::into_vote`]) | [`Paxos::count`] |
 //! | [`Chosen`] | a phase 2 quorum has accepted this proposal | a finished tally ([`Paxos::count`]), or a `Chosen` message | [`Paxos::commit_chosen`] |
-//! | [`LeaderCommit`] | the leader of this view has reached this commit index | a heartbeat or a proposal | [`Paxos::record_advertised`] |
-//! | [`FetchedBatch`] | a peer has committed this batch at this index | an `Entries` message | [`Paxos::fetch`] |
+//! | [`LeaderCommit`] | the leader of this view has reached this commit index | a heartbeat or a proposal | [`Paxos::record_advertised_commit`] |
+//! | [`FetchedBatch`] | a peer has committed this batch at this index | an `Entries` message | [`Paxos::commit_fetched`] |
 //! | [`PromiseChunk`] | this member has promised this view, and reports these entries | a `Promise` message | [`Paxos::collect`] |
 //! | [`DelegatedProposal`] | the sender has delegated this proposal to this member | a `Delegate` message | [`Paxos::count_as_delegate`] |
 //!
@@ -65,7 +65,7 @@ impl Acceptance {
     /// If the acceptance is not durable yet.
     #[inline]
     pub fn into_vote(self, journal: &Journal) -> Vote {
-        assert!(journal.covers(self.ticket), "quorum_accepted: an acceptance counts only when it is durable");
+        assert!(journal.is_durable(self.ticket), "quorum_accepted: an acceptance counts only when it is durable");
         self.vote
     }
 }
@@ -203,7 +203,7 @@ pub struct Received {
 
 /// The content of a [`Received`]. Each message that carries evidence has a variant with the same name.
 #[derive(Debug)]
-pub enum Content {
+pub enum ReceivedContent {
     Promise(PromiseChunk),
     Accept { commit: LeaderCommit, index: Index, batch: Batch, coordinator: NodeId },
     AcceptDigest { commit: LeaderCommit, index: Index, digest: Digest, attempt: u32 },
@@ -232,36 +232,36 @@ impl Received {
 
     /// Converts the fields of the message into the evidence that they represent.
     #[inline(always)]
-    pub fn open(self) -> Content {
+    pub fn open(self) -> ReceivedContent {
         let Self { sender, message } = self;
         match message {
-            PeerMessage::Promise(promise) => Content::Promise(PromiseChunk { sender, promise }),
+            PeerMessage::Promise(promise) => ReceivedContent::Promise(PromiseChunk { sender, promise }),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                Content::Accept { commit: LeaderCommit { view, commit_index }, index, batch, coordinator }
+                ReceivedContent::Accept { commit: LeaderCommit { view, commit_index }, index, batch, coordinator }
             }
             PeerMessage::AcceptDigest(accept) => {
                 let AcceptDigest { view, index, digest, commit_index, attempt } = *accept;
-                Content::AcceptDigest { commit: LeaderCommit { view, commit_index }, index, digest, attempt }
+                ReceivedContent::AcceptDigest { commit: LeaderCommit { view, commit_index }, index, digest, attempt }
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 let delegated = DelegatedProposal(Proposal { view, index, digest: batch.digest() });
-                Content::Delegate { commit: LeaderCommit { view, commit_index }, delegated, batch }
+                ReceivedContent::Delegate { commit: LeaderCommit { view, commit_index }, delegated, batch }
             }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 let vote = Vote { voter: sender, proposal: Proposal { view, index, digest } };
-                Content::Accepted { vote, incarnation }
+                ReceivedContent::Accepted { vote, incarnation }
             }
             PeerMessage::Chosen { view, index, digest } => {
-                Content::Chosen(Chosen { proposal: Proposal { view, index, digest }, learned: Learned::Chosen })
+                ReceivedContent::Chosen(Chosen { proposal: Proposal { view, index, digest }, learned: Learned::Chosen })
             }
             PeerMessage::Heartbeat { view, number, commit_index, .. } => {
-                Content::Heartbeat { commit: LeaderCommit { view, commit_index }, number }
+                ReceivedContent::Heartbeat { commit: LeaderCommit { view, commit_index }, number }
             }
-            PeerMessage::Entries { nonce, leading, entries } => {
+            PeerMessage::Entries { nonce, leader_state: leading, entries } => {
                 let entries = entries.into_iter().map(|(index, batch)| FetchedBatch { index, batch }).collect();
-                Content::Entries { nonce, leading, entries }
+                ReceivedContent::Entries { nonce, leading, entries }
             }
-            other => Content::Other(other),
+            other => ReceivedContent::Other(other),
         }
     }
 }

@@ -5,7 +5,7 @@
 //! - [`Paxos::commit_chosen`]: a quorum was counted for this batch, here or elsewhere.
 //! - [`Paxos::commit_by_index`]: the commit index of a view covers the batch that was accepted *in that view*.
 //! - [`Paxos::commit_recovered`]: phase 1 has shown that the batch is chosen.
-//! - [`Paxos::fetch`]: a peer sends the batch as committed.
+//! - [`Paxos::commit_fetched`]: a peer sends the batch as committed.
 //! - [`Paxos::install`]: a peer sends a snapshot.
 //!
 //! The commit index is the highest index up to which all entries are committed. A commit need not be durable, because
@@ -30,15 +30,20 @@ pub(super) struct Learner {
     /// This index is chosen, but lower ones may not be.
     highest_chosen: Index,
     /// A view, and the highest commit index in its messages.
-    advertised: (View, Index),
+    advertised_commit: (View, Index),
     /// The commit index that was last passed to the journal.
-    pub(super) recorded: Index,
+    pub(super) recorded_commit_index: Index,
 }
 
 impl Learner {
     pub(super) fn new(recorded: Index, epoch_start: Index) -> Self {
         let chosen_through = recorded.max(epoch_start.minus(1));
-        Self { chosen_through, highest_chosen: chosen_through, advertised: (View::ZERO, Index::ZERO), recorded }
+        Self {
+            chosen_through,
+            highest_chosen: chosen_through,
+            advertised_commit: (View::ZERO, Index::ZERO),
+            recorded_commit_index: recorded,
+        }
     }
 }
 
@@ -58,7 +63,7 @@ impl<R: RoleState> Paxos<R> {
 
     /// The highest commit index in the messages of `view`.
     pub fn commit_index_of(&self, view: View) -> Index {
-        if self.learner.advertised.0 == view { self.learner.advertised.1 } else { Index::ZERO }
+        if self.learner.advertised_commit.0 == view { self.learner.advertised_commit.1 } else { Index::ZERO }
     }
 
     /// Records that `index` is chosen. That says nothing about lower indexes.
@@ -74,12 +79,12 @@ impl<R: RoleState> Paxos<R> {
 
     /// Records the [commit index of a view](Paxos::advertised_commit_index). If it has risen, returns the indexes to
     /// try with [`Paxos::commit_by_index`].
-    pub fn record_advertised(&mut self, commit: LeaderCommit) -> Option<RangeInclusive<u64>> {
+    pub fn record_advertised_commit(&mut self, commit: LeaderCommit) -> Option<RangeInclusive<u64>> {
         let view = commit.view();
         let commit_index = commit.commit_index();
         let previous = self.commit_index_of(view);
         (commit_index > previous).then(|| {
-            self.learner.advertised = (view, commit_index);
+            self.learner.advertised_commit = (view, commit_index);
             self.observe_commit_index(commit_index);
             previous.max(self.log.commit_index()).next().0..=commit_index.min(self.log.last()).0
         })
@@ -89,14 +94,14 @@ impl<R: RoleState> Paxos<R> {
 
     /// Whether the log holds the batch of the proposal `chosen`. An acceptance in a later view counts too, because from
     /// the view of `chosen` on, no other batch is proposed at its index.
-    pub fn holds(&self, chosen: Proposal) -> bool {
+    pub fn holds_proposal(&self, chosen: Proposal) -> bool {
         let newest = self.log.at(chosen.index).newest();
         newest.is_some_and(|(view, batch)| *view >= chosen.view && batch.digest() == chosen.digest)
     }
 
     /// Commits a proposal for which a quorum was counted, if the log holds it.
     pub fn commit_chosen(&mut self, recorder: &mut impl Recorder, chosen: Chosen) {
-        if self.holds(chosen.proposal()) {
+        if self.holds_proposal(chosen.proposal()) {
             self.commit_accepted(recorder, chosen.proposal().index, chosen.learned());
         }
     }
@@ -104,7 +109,7 @@ impl<R: RoleState> Paxos<R> {
     /// Commits the batch at `index`, if the commit index of the view in which it was accepted covers it.
     #[inline]
     pub fn commit_by_index(&mut self, recorder: &mut impl Recorder, index: Index) {
-        let (view, commit_index) = self.learner.advertised;
+        let (view, commit_index) = self.learner.advertised_commit;
         if index <= commit_index && self.log.at(index).newest().is_some_and(|(accepted, _)| *accepted == view) {
             self.commit_accepted(recorder, index, Learned::CommitIndex);
         }
@@ -112,7 +117,7 @@ impl<R: RoleState> Paxos<R> {
 
     fn commit_accepted(&mut self, recorder: &mut impl Recorder, index: Index, learned: Learned) {
         let LogEntry { accepted: Some((_, batch)), committed: false, certain, .. } = self.log.at(index) else { return };
-        recorder.emit_event(NodeEvent::Committed { index, digest: batch.digest(), how: learned });
+        recorder.emit_event(NodeEvent::Committed { index, digest: batch.digest(), learned });
         if !certain {
             // The entry may have a newer record that was unreadable at startup. Corruption can be transient, and a
             // restart uses the last record of an index, so write the batch again to supersede any such record.
@@ -123,7 +128,7 @@ impl<R: RoleState> Paxos<R> {
 
     /// Stores a batch that a peer has committed. If the batch [overtakes](Paxos::is_overtaken_by) this leader, the
     /// leader must resign first.
-    pub fn fetch(&mut self, recorder: &mut impl Recorder, fetched: &FetchedBatch) -> Result<(), Diverged> {
+    pub fn commit_fetched(&mut self, recorder: &mut impl Recorder, fetched: &FetchedBatch) -> Result<(), Diverged> {
         let index = fetched.index();
         let batch = fetched.batch();
         assert!(!self.is_overtaken_by(index, batch.digest()), "not_overtaken: the leader resigns first");
@@ -142,18 +147,18 @@ impl<R: RoleState> Paxos<R> {
         let digest = batch.digest();
         self.check_commit(index, digest)?;
         self.log.storage().unspill(index, batch);
-        let old = self.log.at(index);
-        if old.committed || index <= self.log.base() {
+        let old_entry = self.log.at(index);
+        if old_entry.committed || index <= self.log.base() {
             return Ok(());
         }
-        if self.log.find(index, digest).is_none() || !old.is_intact() {
+        if self.log.find(index, digest).is_none() || !old_entry.is_intact() {
             recorder.journal().append(Record::Committed { index, batch: batch.clone() });
         }
-        if old.unknown.is_some() {
+        if old_entry.unknown.is_some() {
             recorder.emit_event(NodeEvent::Repaired { index });
         }
-        recorder.emit_event(NodeEvent::Committed { index, digest, how: learned });
-        let view = old.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
+        recorder.emit_event(NodeEvent::Committed { index, digest, learned });
+        let view = old_entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
         self.log.put(index, LogEntry::intact(view, batch.clone(), true));
         Ok(())
     }
@@ -168,24 +173,24 @@ impl<R: RoleState> Paxos<R> {
     }
 
     pub fn is_commit_index_recorded(&self) -> bool {
-        self.learner.recorded >= self.log.commit_index()
+        self.learner.recorded_commit_index >= self.log.commit_index()
     }
 
     pub fn recorded_commit_index(&self) -> Index {
-        self.learner.recorded
+        self.learner.recorded_commit_index
     }
 
     /// Writes the commit index along with the next sync, so that the member has less to learn after a restart. Nothing
     /// waits for this write.
     pub fn record_commit_index(&mut self, journal: &mut Journal) {
-        self.learner.recorded = self.log.commit_index();
-        journal.stage_commit_index(self.learner.recorded, self.log.commit_hash());
+        self.learner.recorded_commit_index = self.log.commit_index();
+        journal.stage_commit_index(self.learner.recorded_commit_index, self.log.commit_hash());
     }
 
     /// Writes the commit index at once. Each later [`super::AfterSync`] waits for it.
     pub fn sync_commit_index(&mut self, journal: &mut Journal) {
-        self.learner.recorded = self.log.commit_index();
-        journal.append_commit_index(self.learner.recorded, self.log.commit_hash());
+        self.learner.recorded_commit_index = self.log.commit_index();
+        journal.append_commit_index(self.learner.recorded_commit_index, self.log.commit_hash());
     }
 
     // ---- Snapshots.

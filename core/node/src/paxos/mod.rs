@@ -64,7 +64,8 @@
 //! | `pick`, `pick_nothing` | `paxos/choice/mod.rs` | `pick` |
 //! | `propose`, `delegate`, `count` | `paxos/proposer.rs` | the same name |
 //! | `accept` | `paxos/acceptor.rs` | the same name |
-//! | `commit_chosen`, `commit_by_index`, `fetch` | `paxos/learner.rs` | the same name |
+//! | `commit_chosen`, `commit_by_index` | `paxos/learner.rs` | the same name |
+//! | `fetch` | `paxos/learner.rs` | `commit_fetched` |
 //! | `commit_recovered` | `paxos/proposer.rs` | the same name |
 //! | `extend_prefix` | `log.rs` | the same name |
 //! | `raise_commit_index` | `paxos/proposer.rs` | `advertised_commit_index`, `is_overtaken_by` |
@@ -98,15 +99,16 @@ use crate::{
     journal::{EnteredEpoch, Journal, Recovered, Ticket},
     log::{Log, LogEntry, Storage},
 };
-use acceptor::Loss;
+use acceptor::LostRecords;
 use alloc::boxed::Box;
 use learner::Learner;
 
 pub use durable::{AfterSync, SyncQueue};
 pub use evidence::{
-    Acceptance, Chosen, Content, DelegatedProposal, FetchedBatch, Inbox, LeaderCommit, PromiseChunk, Received, Vote,
+    Acceptance, Chosen, DelegatedProposal, FetchedBatch, Inbox, LeaderCommit, PromiseChunk, Received, ReceivedContent,
+    Vote,
 };
-pub use proposer::{Campaign, Leadership, Outcome, Proposer, RecoveredBatch, RoleState, Tally, Wanted};
+pub use proposer::{Campaign, ElectionOutcome, Leadership, Proposer, RecoveredBatch, RoleState, Tally, Wanted};
 
 /// The state of one member in all three roles of Paxos.
 #[derive(Clone, Debug)]
@@ -123,7 +125,7 @@ pub struct Paxos<R: RoleState> {
     promise_ticket: Ticket,
     /// The accepted and the committed batches, and the commit index.
     log: Log,
-    loss: Option<Loss>,
+    loss: Option<LostRecords>,
     /// Whether the snapshot is corrupted, so that the state up to the base of the log is lost.
     has_lost_state: bool,
     proposer: Proposer<R>,
@@ -157,7 +159,7 @@ impl<R: RoleState> Paxos<R> {
         epoch: EpochConfiguration,
         ticket: Ticket,
     ) -> Self {
-        let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
+        let mut log = Log::with_base(recovered.base, recovered.base_hash, recovered.evicted, history);
         for entry in recovered.entries {
             let accepted = entry.accepted;
             let committed = entry.committed;
@@ -218,8 +220,11 @@ impl<R: RoleState> Paxos<R> {
         let EpochConfiguration { epoch, first, configuration, disks, .. } =
             self.log.history().epoch_after(self.log.commit_index()).clone();
         assert!(view.epoch() == epoch, "earlier_epochs_over: the view belongs to the next epoch");
-        assert!(self.learner.recorded.next() >= first, "a restart in the new epoch must find the old one committed");
-        recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.spec().clone(), disks, is_removed });
+        assert!(
+            self.learner.recorded_commit_index.next() >= first,
+            "a restart in the new epoch must find the old one committed"
+        );
+        recorder.journal().enter(view, EnteredEpoch { first, spec: configuration.spec().clone(), disks, is_removed });
         self.epoch = epoch;
         self.epoch_start = first;
         self.configuration = configuration;

@@ -81,7 +81,7 @@ pub type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 
 /// What the replies so far allow a candidate to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum ElectionOutcome {
     /// The replies are not enough to decide every index.
     Wait,
     /// The candidate needs a snapshot, because the given member has compacted an index that the candidate lacks. If
@@ -100,12 +100,12 @@ pub enum Outcome {
 #[derive(Clone, Debug)]
 pub struct Leadership<L> {
     /// The index of the next proposal.
-    next: Index,
+    next_index: Index,
     /// The digests of the most recent proposals, which end just below `next`. They include every proposal above the
     /// commit index.
-    proposed: VecDeque<Digest>,
+    proposed_digests: VecDeque<Digest>,
     /// The rest of the recovered range, from `next` on.
-    plan: VecDeque<RecoveredBatch>,
+    recovered_batches: VecDeque<RecoveredBatch>,
     /// Whether the recovered range is committed.
     has_recovered: bool,
     /// Whether this leader has let a delegate count votes. A delegate may know before the leader that a batch is
@@ -134,28 +134,30 @@ pub struct RecoveredBatch {
 impl<L> Leadership<L> {
     /// The index of this leader's next proposal.
     pub fn next_index(&self) -> Index {
-        self.next
+        self.next_index
     }
 
     /// What phase 1 has picked for the next index; `None` above the recovered range, where any batch is safe.
     #[inline]
-    pub fn next_recovered(&self) -> Option<&RecoveredBatch> {
-        self.plan.front()
+    pub fn next_recovered_batch(&self) -> Option<&RecoveredBatch> {
+        self.recovered_batches.front()
     }
 
     /// Whether a read that waits for `index` sees every batch that any member has executed, provided that no later view
     /// exists. The last proposed index always qualifies. The commit index qualifies only if no delegate can be ahead of
     /// the leader.
-    pub fn covers_commits(&self, index: Index, commit_index: Index) -> bool {
-        self.has_recovered && (index.next() == self.next || !self.has_delegated && index == commit_index)
+    pub fn covers_all_commits(&self, index: Index, commit_index: Index) -> bool {
+        self.has_recovered && (index.next() == self.next_index || !self.has_delegated && index == commit_index)
     }
 
     /// The digest of the only batch that this view proposes at `index`. Returns `None` if the index was committed long
     /// ago, or if no batch has been assigned to it yet.
     fn digest(&self, index: Index) -> Option<Digest> {
-        match index.0.checked_sub(self.next.0) {
-            Some(ahead) => self.plan.get(usize::try_from(ahead).ok()?).map(|picked| picked.batch.digest()),
-            None => self.proposed.iter().nth_back(usize::try_from(self.next.0 - index.0 - 1).ok()?).copied(),
+        match index.0.checked_sub(self.next_index.0) {
+            Some(ahead) => self.recovered_batches.get(usize::try_from(ahead).ok()?).map(|picked| picked.batch.digest()),
+            None => {
+                self.proposed_digests.iter().nth_back(usize::try_from(self.next_index.0 - index.0 - 1).ok()?).copied()
+            }
         }
     }
 }
@@ -164,20 +166,20 @@ impl<L> Leadership<L> {
 ///
 /// A slot borrows [`Paxos`] exclusively, so the member cannot lose its leadership before it has used the slot.
 #[derive(Debug)]
-pub struct Slot<'a, L> {
+pub struct ProposalSlot<'a, L> {
     leadership: &'a mut Leadership<L>,
     view: View,
     commit_index: Index,
 }
 
-impl<L> Slot<'_, L> {
+impl<L> ProposalSlot<'_, L> {
     pub fn index(&self) -> Index {
-        self.leadership.next
+        self.leadership.next_index
     }
 
     /// The batch that must be proposed in this slot, if it belongs to the recovered range.
     pub fn recovered(&self) -> Option<&RecoveredBatch> {
-        self.leadership.next_recovered()
+        self.leadership.next_recovered_batch()
     }
 
     pub fn leader_mut(&mut self) -> &mut L {
@@ -194,16 +196,16 @@ impl<L> Slot<'_, L> {
 
     fn take_index(self, digest: Digest) -> Proposal {
         let Self { leadership, view, commit_index } = self;
-        let picked = leadership.plan.pop_front();
+        let picked = leadership.recovered_batches.pop_front();
         assert!(
             picked.is_none_or(|picked| picked.batch.digest() == digest),
             "follows_phase1: the picked batch is proposed"
         );
-        let index = leadership.next;
-        leadership.next = index.next();
-        leadership.proposed.push_back(digest);
-        while leadership.proposed.len() as u64 > index.0.saturating_sub(commit_index.0) {
-            leadership.proposed.pop_front();
+        let index = leadership.next_index;
+        leadership.next_index = index.next();
+        leadership.proposed_digests.push_back(digest);
+        while leadership.proposed_digests.len() as u64 > index.0.saturating_sub(commit_index.0) {
+            leadership.proposed_digests.pop_front();
         }
         Proposal { view, index, digest }
     }
@@ -325,7 +327,7 @@ impl<R: RoleState> Paxos<R> {
     /// collecting promises.
     pub fn first_unreported_index(&self, peer: NodeId) -> Option<Index> {
         let Phase1 { campaign, replies } = self.phase1()?;
-        replies.get(&peer).map_or(Some(campaign.from), |reply| (!reply.complete).then_some(reply.covered))
+        replies.get(&peer).map_or(Some(campaign.from), |reply| (!reply.is_complete).then_some(reply.covered_until))
     }
 
     /// Adds the next chunk of a member's report.
@@ -340,7 +342,7 @@ impl<R: RoleState> Paxos<R> {
         phase1
             .replies
             .entry(from)
-            .or_insert_with(|| PromiseReply { covered: first, ..PromiseReply::default() })
+            .or_insert_with(|| PromiseReply { covered_until: first, ..PromiseReply::default() })
             .add(promise)
     }
 
@@ -359,20 +361,21 @@ impl<R: RoleState> Paxos<R> {
         recorder: &mut impl Recorder,
         fetched: &BTreeMap<Index, Batch>,
         new_leader: impl FnOnce(&QuorumSystem, NodeSet) -> R::Leader,
-    ) -> Outcome {
-        let Some(Phase1 { campaign, replies }) = self.phase1() else { return Outcome::Wait };
+    ) -> ElectionOutcome {
+        let Some(Phase1 { campaign, replies }) = self.phase1() else { return ElectionOutcome::Wait };
         let view = campaign.view;
         let first = self.log.commit_index().next();
         let quorums = self.configuration.quorums();
         let mut replies = replies.clone();
-        replies.retain(|_, reply| reply.complete);
+        replies.retain(|_, reply| reply.is_complete);
         // The candidate's own report needs no further sync: `Campaign` has waited for all earlier acceptances, and a
         // candidate accepts nothing.
-        let own_reply = replies.entry(self.me).insert_entry(PromiseReply { covered: first, ..PromiseReply::default() });
+        let own_reply =
+            replies.entry(self.me).insert_entry(PromiseReply { covered_until: first, ..PromiseReply::default() });
         own_reply.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
         let promisers: NodeSet = replies.keys().copied().collect();
         if !quorums.has_phase1_quorum(promisers) {
-            return Outcome::Wait;
+            return ElectionOutcome::Wait;
         }
         let end = replies.values().map(|reply| reply.end).fold(first, Index::max);
         let required = RequiredReports::for_election(quorums);
@@ -383,29 +386,29 @@ impl<R: RoleState> Paxos<R> {
                 Decision::Propose(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: false }),
                 Decision::Committed(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: true }),
                 Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
-                Decision::Wait => return Outcome::Wait,
+                Decision::Wait => return ElectionOutcome::Wait,
                 Decision::Install(node) => {
                     self.record_chosen(replies[&node].compacted_through);
-                    return Outcome::Install(node);
+                    return ElectionOutcome::Install(node);
                 }
             }
         }
         if !wanted.is_empty() {
-            return Outcome::Fetch(wanted);
+            return ElectionOutcome::Fetch(wanted);
         }
         if !rules_out_later_entries(quorums, required, &replies) {
-            return Outcome::Wait;
+            return ElectionOutcome::Wait;
         }
         recorder.emit_event(NodeEvent::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
         self.proposer = Proposer::Leader(Box::new(Leadership {
-            next: first,
-            proposed: VecDeque::new(),
-            plan,
+            next_index: first,
+            proposed_digests: VecDeque::new(),
+            recovered_batches: plan,
             has_recovered: false,
             has_delegated: false,
             state: new_leader(quorums, promisers),
         }));
-        Outcome::Elected
+        ElectionOutcome::Elected
     }
 
     /// Gives up the candidacy or the leadership. That is safe at any time, and the member never leads that view again.
@@ -427,7 +430,7 @@ impl<R: RoleState> Paxos<R> {
     /// in time.
     #[inline]
     pub fn may_propose(&self) -> bool {
-        self.leader().is_some_and(|&Leadership { next, .. }| {
+        self.leader().is_some_and(|&Leadership { next_index: next, .. }| {
             next <= self.log.commit_index().plus(self.configuration.window())
                 && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
         })
@@ -435,12 +438,12 @@ impl<R: RoleState> Paxos<R> {
 
     /// The slot for the next proposal; `None` unless this member [may propose](Paxos::may_propose).
     #[inline]
-    pub fn next_slot(&mut self) -> Option<Slot<'_, R::Leader>> {
+    pub fn next_slot(&mut self) -> Option<ProposalSlot<'_, R::Leader>> {
         if !self.may_propose() {
             return None;
         }
         let Proposer::Leader(leadership) = &mut self.proposer else { return None };
-        Some(Slot { leadership, view: self.promised, commit_index: self.log.commit_index() })
+        Some(ProposalSlot { leadership, view: self.promised, commit_index: self.log.commit_index() })
     }
 
     /// Commits the next batch of the recovered range without a vote, if phase 1 has shown that it is chosen. Returns
@@ -499,7 +502,7 @@ impl<R: RoleState> Paxos<R> {
     #[inline]
     pub fn may_finish_recovery(&self) -> bool {
         self.leader().is_some_and(|leadership| {
-            let end = leadership.next.plus(leadership.plan.len() as u64);
+            let end = leadership.next_index.plus(leadership.recovered_batches.len() as u64);
             !leadership.has_recovered && self.log.commit_index().next() >= end
         })
     }

@@ -70,7 +70,7 @@ pub enum QuorumError {
     /// The phase 2 quorum size is zero, or larger than the cluster.
     #[error(
         "quorum system {spec} of {members} members is {}; K must be from 1 to {members}",
-        size_problem(spec, *members)
+        describe_size_error(spec, *members)
     )]
     Size { spec: QuorumSpec, members: usize },
     /// The weights or the grid describe a different number of members than the cluster has.
@@ -116,7 +116,7 @@ pub enum QuorumError {
     },
 }
 
-fn size_problem(spec: &QuorumSpec, members: usize) -> String {
+fn describe_size_error(spec: &QuorumSpec, members: usize) -> String {
     match spec {
         QuorumSpec::Fixed(..1) => alloc::format!(
             "unsafe: an empty phase 2 quorum intersects no phase 1 quorum, not even the set of all {members} members"
@@ -134,7 +134,7 @@ impl QuorumSystem {
     /// Like [`Self::new`], but those of `members` that are in `readers` count in no quorum.
     pub fn with_readers(spec: &QuorumSpec, members: NodeSet, readers: NodeSet) -> Result<Self, QuorumError> {
         let system = Self::unchecked(spec, members, readers)?;
-        match system.disjoint_pair() {
+        match system.find_disjoint_quorums() {
             None => Ok(system),
             Some((phase2, phase1)) => Err(QuorumError::Disjoint { spec: spec.clone(), phase2, phase1 }),
         }
@@ -206,14 +206,14 @@ impl QuorumSystem {
             QuorumRule::Weight { weights, threshold } => {
                 let mut heaviest = weights.clone();
                 heaviest.sort_unstable_by(|left, right| right.cmp(left));
-                let is_quorum = |count: &usize| total(&heaviest[..*count]) >= *threshold;
+                let is_quorum = |count: &usize| total_weight(&heaviest[..*count]) >= *threshold;
                 (0..=heaviest.len()).find(is_quorum).expect("all members together are a quorum")
             }
         }
     }
 
     /// A Q2 and a Q1 without a common member, if there are any.
-    fn disjoint_pair(&self) -> Option<(NodeSet, NodeSet)> {
+    fn find_disjoint_quorums(&self) -> Option<(NodeSet, NodeSet)> {
         match (&self.phase2, &self.phase1) {
             (QuorumRule::Count(phase2), QuorumRule::Count(phase1)) => {
                 // Every Q1 intersects every Q2 if and only if their sizes add up to more than the number of members.
@@ -222,7 +222,7 @@ impl QuorumSystem {
                 None
             }
             (QuorumRule::Weight { weights, threshold: phase2 }, QuorumRule::Weight { threshold: phase1, .. })
-                if u64::from(*phase2) + u64::from(*phase1) > u64::from(total(weights)) =>
+                if u64::from(*phase2) + u64::from(*phase1) > u64::from(total_weight(weights)) =>
             {
                 None
             }
@@ -230,13 +230,13 @@ impl QuorumSystem {
                 let pairs = phase2.iter().flat_map(|q2| phase1.iter().map(move |q1| (*q2, *q1)));
                 pairs.into_iter().find(|(q2, q1)| q2.intersection(*q1).is_empty())
             }
-            _ => self.disjoint_split(),
+            _ => self.find_disjoint_split(),
         }
     }
 
     /// Tests every split of the members into two sets. Disjoint quorums exist only if some split has a Q2 on one side
     /// and a Q1 on the other.
-    fn disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
+    fn find_disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
         let are_quorums =
             |(phase2, phase1): &(NodeSet, NodeSet)| self.has_phase2_quorum(*phase2) && self.has_phase1_quorum(*phase1);
         let (phase2, phase1) = self
@@ -291,8 +291,12 @@ fn quorum_rules(spec: &QuorumSpec, members: NodeSet) -> Result<(QuorumRule, Quor
                 return Err(QuorumError::ZeroWeight { spec: spec.clone(), node });
             }
             let threshold = *phase2.max(phase1);
-            if threshold > total(weights) {
-                return Err(QuorumError::InsufficientWeight { spec: spec.clone(), threshold, total: total(weights) });
+            if threshold > total_weight(weights) {
+                return Err(QuorumError::InsufficientWeight {
+                    spec: spec.clone(),
+                    threshold,
+                    total: total_weight(weights),
+                });
             }
             let rule = |threshold| QuorumRule::Weight { weights: weights.clone(), threshold };
             Ok((rule(*phase2), rule(*phase1)))
@@ -326,7 +330,7 @@ fn quorum_rules(spec: &QuorumSpec, members: NodeSet) -> Result<(QuorumRule, Quor
     }
 }
 
-fn total(weights: &[u16]) -> u32 {
+fn total_weight(weights: &[u16]) -> u32 {
     weights.iter().copied().map(u32::from).sum()
 }
 

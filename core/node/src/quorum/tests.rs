@@ -70,8 +70,8 @@ fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
     };
     for weights in [[1, 1, 1, 1], [3, 1, 1, 1], [2, 2, 2, 1], [5, 3, 2, 2]] {
         let weigh = |set: NodeSet| set.iter().map(|node| u32::from(weights[usize::from(node.0)])).sum::<u32>();
-        for phase2 in 0..=total(&weights) {
-            for phase1 in 0..=total(&weights) {
+        for phase2 in 0..=total_weight(&weights) {
+            for phase1 in 0..=total_weight(&weights) {
                 let spec = QuorumSpec::Weighted { weights: weights.to_vec(), phase2, phase1 };
                 check_verdict(spec, 4, &|set| weigh(set) >= phase2, &|set| weigh(set) >= phase1);
             }

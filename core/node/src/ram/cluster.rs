@@ -46,7 +46,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub queues_hellos: bool,
     /// Whether pings are dropped, which keeps timeouts fixed. For a script that wakes each member by hand, because the
     /// delays would otherwise look like a slow CPU.
-    pub loses_pings: bool,
+    pub drops_pings: bool,
     /// Whether [`RamCluster::step`] leaves the loop iteration open, so that further inputs can join it. One iteration
     /// of a driver's loop feeds the inputs that are ready, and ends with `Input::Wake`.
     pub defers_end_of_iteration: bool,
@@ -65,7 +65,7 @@ pub struct RamMember<S, D> {
     pub disk: D,
     /// Disk operations that have not been performed yet.
     pub pending: VecDeque<(OpId, DiskAction)>,
-    /// Whether pending operations wait for [`RamCluster::perform_disk`].
+    /// Whether pending operations wait for [`RamCluster::perform_disk_operation`].
     pub is_disk_paused: bool,
     /// How many times the node was started.
     pub starts: u64,
@@ -126,7 +126,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             network: VecDeque::new(),
             cuts: BTreeSet::new(),
             queues_hellos: false,
-            loses_pings: false,
+            drops_pings: false,
             defers_end_of_iteration: false,
             last_response: None,
             observer,
@@ -319,7 +319,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             let input = match node.deadline() {
                 Some((_, Timer::EndOfIteration)) => Some(Input::Wake),
                 _ if self.member(id).is_disk_paused => None,
-                _ => self.perform_disk(id),
+                _ => self.perform_disk_operation(id),
             };
             let Some(input) = input else { return };
             self.feed(id, input);
@@ -328,7 +328,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
     }
 
     /// Performs the oldest pending disk operation, and returns the input that reports its result.
-    pub fn perform_disk(&mut self, id: NodeId) -> Option<Input> {
+    pub fn perform_disk_operation(&mut self, id: NodeId) -> Option<Input> {
         let member = self.member(id);
         member.pending.pop_front().map(|(op, action)| Input::Disk { op, result: member.disk.perform(&action) })
     }
@@ -348,7 +348,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         let mut has_stopped = false;
         for output in outputs.drain(..) {
             match output {
-                Output::Send { message: PeerMessage::Ping(_), .. } if self.loses_pings => {}
+                Output::Send { message: PeerMessage::Ping(_), .. } if self.drops_pings => {}
                 Output::Send { to, message } => {
                     let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_))
                         || matches!(

@@ -51,11 +51,11 @@ pub struct Leader {
     /// The commit index when this leader began to issue log time.
     pub(super) timestamp_base_index: Index,
     /// The time of day for the next batches.
-    pub(super) time_of_day: Option<ClusterTime>,
+    pub(super) wall_clock_time: Option<ClusterTime>,
     /// Whether the next batch must report that the time of day has jumped.
-    pub(super) has_stepped: bool,
+    pub(super) has_clock_stepped: bool,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
-    samples: [Option<(Index, Time)>; 2],
+    commit_index_samples: [Option<(Index, Time)>; 2],
 }
 
 /// The last heartbeat acknowledgement of one follower.
@@ -66,7 +66,7 @@ pub(crate) struct Ack {
     /// When the acknowledgement arrived.
     pub(super) received_at: Time,
     /// When the leader last heard from the follower: the arrival of this acknowledgement, or of later bulk data.
-    pub(super) heard_at: Time,
+    pub(super) last_contact_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
     /// Whether the follower lacks its state, or any part of its log.
@@ -83,25 +83,25 @@ impl Leader {
 
     /// Samples the commit index, unless the last sample is more recent than `interval`.
     pub(super) fn sample_commit_index(&mut self, commit_index: Index, now: Time, interval: Nanos) {
-        let [_, last] = self.samples;
+        let [_, last] = self.commit_index_samples;
         if last.is_none_or(|(_, sampled_at)| now.since(sampled_at) >= interval) {
-            self.samples = [last, Some((commit_index, now))];
+            self.commit_index_samples = [last, Some((commit_index, now))];
         }
     }
 
     /// Whether there is a sample of the commit index that is at least an election timeout old.
-    pub(super) fn has_samples(&self) -> bool {
-        self.samples[0].is_some()
+    pub(super) fn has_commit_index_sample(&self) -> bool {
+        self.commit_index_samples[0].is_some()
     }
 
     /// The commit index as it was at least an election timeout ago.
     pub(super) fn earlier_commit_index(&self) -> Option<Index> {
-        self.samples[0].map(|(committed, _)| committed)
+        self.commit_index_samples[0].map(|(committed, _)| committed)
     }
 
     /// Like [`Self::earlier_commit_index`], but for a new leader it returns the commit index at its election.
-    pub(super) fn oldest_sample(&self) -> Option<Index> {
-        self.samples[0].or(self.samples[1]).map(|(committed, _)| committed)
+    pub(super) fn oldest_commit_index_sample(&self) -> Option<Index> {
+        self.commit_index_samples[0].or(self.commit_index_samples[1]).map(|(committed, _)| committed)
     }
 
     /// Whether `index` was committed at least an election timeout ago.
@@ -120,8 +120,8 @@ impl Leader {
             time: self.clock.timestamp(now),
             view: self.view,
             base_index: self.timestamp_base_index,
-            time_of_day: self.time_of_day.map_or(UnixTime::UNKNOWN, |cluster_time| cluster_time.time),
-            has_stepped: core::mem::take(&mut self.has_stepped),
+            wall_clock_time: self.wall_clock_time.map_or(UnixTime::UNKNOWN, |cluster_time| cluster_time.time),
+            has_clock_stepped: core::mem::take(&mut self.has_clock_stepped),
         }
     }
 }
@@ -137,7 +137,7 @@ mod tests {
         for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
             leader.sample_commit_index(Index(now), Time(now), Nanos(10));
             assert_eq!(
-                (leader.earlier_commit_index(), leader.has_samples()),
+                (leader.earlier_commit_index(), leader.has_commit_index_sample()),
                 (expected.map(Index), expected.is_some())
             );
         }

@@ -108,7 +108,7 @@ impl Member {
 
     /// Whether the peer has sent a valid `Hello` on its current link.
     pub fn is_linked(&self, peer: NodeId) -> bool {
-        self.is_peer(peer) && self.links.is_known(peer)
+        self.is_peer(peer) && self.links.has_valid_hello(peer)
     }
 
     /// The startup options of the members, as far as this node knows them.
@@ -168,7 +168,7 @@ impl Member {
         id != self.id && id.0 < NodeId::LIMIT
     }
 
-    pub(super) fn others(&self) -> NodeSet {
+    pub(super) fn other_members(&self) -> NodeSet {
         self.members().without(self.id)
     }
 
@@ -176,11 +176,11 @@ impl Member {
         retry_interval(&self.options)
     }
 
-    pub(super) fn not_leader(&self) -> Rejection {
+    pub(super) fn not_leader_rejection(&self) -> Rejection {
         Rejection::NotLeader { leader: self.followed_leader }
     }
 
-    pub(super) fn leads(&self, view: View) -> bool {
+    pub(super) fn leads_view(&self, view: View) -> bool {
         self.paxos.is_leader() && view == self.paxos.promised()
     }
 

@@ -10,15 +10,16 @@
 //! | [`reads`] | [`Reads`] | linearizable reads, and leases |
 //! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
 //! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
-//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied data directories, forks and diverged states |
+//! | [`identity`] | [`Links`], [`PeerEvidence`] | the handshake and the bootstrap; copied data directories, forks and
+//! diverged states |
 //!
 //! Each of these *parts* changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the
 //! *handlers*. They connect the parts, and only they change the `Member`, which contains the Paxos state. A handler is
 //! in the directory that its message belongs to.
 //!
 //! The files form layers without an import cycle, and the test `tidy` checks that. From the bottom up, they are: the
-//! state that [`Member`] contains, the member and the [`StepContext`], the parts, and this file. The only import that points
-//! upward is that of a type to which a file adds methods, such as the handlers in an `impl Replica`.
+//! state that [`Member`] contains, the member and the [`StepContext`], the parts, and this file. The only import that
+//! points upward is that of a type to which a file adds methods, such as the handlers in an `impl Replica`.
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
@@ -54,12 +55,12 @@ use crate::{
     journal::{Recovered, Ticket},
     message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
     options::NodeConfig,
-    paxos::{Content, Paxos, Proposal, Received},
+    paxos::{Paxos, Proposal, Received, ReceivedContent},
     service::Lifetimes,
     time::{Expiries, Time},
 };
 use catch_up::CatchUp;
-use election::{Election, peer_paces::Paces, timer::Evidence};
+use election::{Election, peer_paces::Paces, timer::ElectionEvent};
 use flow::{
     admission::ExecutionTime,
     expiry_guard::ExecutionDelay,
@@ -81,7 +82,7 @@ use step_context::{Effect, StepContext, WithheldEffects};
 #[derive(Clone, Debug)]
 pub struct Replica {
     pub member: Member,
-    withheld: WithheldEffects,
+    withheld_effects: WithheldEffects,
     pub(crate) forwards: Forwards,
     requests: RequestQueue,
     election: Election,
@@ -96,7 +97,7 @@ pub struct Replica {
     execution_delay: ExecutionDelay,
     fault: Option<Fault>,
     /// Set when this data directory must never vote again. The node takes the reason from here, and stores it on disk.
-    pub(crate) retirement: Option<Quarantine>,
+    pub(crate) quarantine_reason: Option<Quarantine>,
 }
 
 impl Replica {
@@ -131,7 +132,7 @@ impl Replica {
         };
         let mut replica = Self {
             member,
-            withheld: WithheldEffects::default(),
+            withheld_effects: WithheldEffects::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
             election: Election::new(options, votes.promised, now, rng),
@@ -143,7 +144,7 @@ impl Replica {
             execution_delay: ExecutionDelay::new(last_stored),
             peer_evidence: PeerEvidence::new(votes),
             fault: None,
-            retirement: None,
+            quarantine_reason: None,
         };
         replica.rebase_request_numbers();
         replica
@@ -164,7 +165,7 @@ impl Replica {
         }
         match *message {
             PeerMessage::Hello(ref hello) => return self.hello_received(context, from, hello),
-            PeerMessage::Refused { nonce, incarnation, why: reason } => {
+            PeerMessage::Refused { directory_id: nonce, incarnation, reason } => {
                 return self.link_rejection_received(context, from, nonce, incarnation, reason);
             }
             PeerMessage::Challenge(start) => return challenge_received(context, &self.member, from, start),
@@ -216,38 +217,38 @@ impl Replica {
             && member.paxos.epoch_boundary().is_none()
             && !member.lacks_batches()
             && !self.is_repairing()
-            && !self.election.misses_leader(member, now)
+            && !self.election.is_leader_missing(member, now)
     }
 
     #[inline(always)]
     fn dispatch(&mut self, context: &mut StepContext, received: Received) {
         let from = received.sender();
         match received.open() {
-            Content::Promise(chunk) => self.promise_received(context, chunk),
-            Content::Accept { commit, index, batch, coordinator } => {
+            ReceivedContent::Promise(chunk) => self.promise_received(context, chunk),
+            ReceivedContent::Accept { commit, index, batch, coordinator } => {
                 self.accept_received(context, from, commit, index, batch, coordinator);
             }
-            Content::AcceptDigest { commit, index, digest, attempt } => {
+            ReceivedContent::AcceptDigest { commit, index, digest, attempt } => {
                 self.accept_digest_received(context, from, commit, index, digest, attempt);
             }
-            Content::Delegate { commit, delegated, batch } => {
+            ReceivedContent::Delegate { commit, delegated, batch } => {
                 self.delegation_received(context, from, commit, delegated, batch)
             }
-            Content::Accepted { vote, incarnation } => {
+            ReceivedContent::Accepted { vote, incarnation } => {
                 if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
-                    self.member.links.unverify(from);
+                    self.member.links.mark_unverified(from);
                     return context.ignore(Ignored::Unverified);
                 }
                 let Proposal { view, index, .. } = vote.proposal();
                 self.peer_evidence.observe_acceptance(context, &self.member, (from, incarnation), view, index);
                 self.accepted_received(context, vote);
             }
-            Content::Chosen(chosen) => self.chosen_received(context, from, chosen),
-            Content::Heartbeat { commit, number } => self.heartbeat_received(context, from, commit, number),
-            Content::Entries { nonce, leading, entries } => {
+            ReceivedContent::Chosen(chosen) => self.chosen_received(context, from, chosen),
+            ReceivedContent::Heartbeat { commit, number } => self.heartbeat_received(context, from, commit, number),
+            ReceivedContent::Entries { nonce, leading, entries } => {
                 self.entries_received(context, from, nonce, leading, entries)
             }
-            Content::Other(message) => self.dispatch_other(context, from, message),
+            ReceivedContent::Other(message) => self.dispatch_other(context, from, message),
         }
     }
 
@@ -315,7 +316,7 @@ impl Replica {
                 context.ignore(Ignored::Unsolicited)
             }
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(context, &self.member, from, nonce),
-            PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
+            PeerMessage::HighWater { nonce, highest_index: high, commit_index, view, .. } => {
                 self.high_water_received(context, from, nonce, HighWaterReply { high, commit_index, view });
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
@@ -339,14 +340,14 @@ impl Replica {
     /// acceptances to the proposal's coordinator, which may be this node. Then ends the epoch, if that has become
     /// possible since the last call.
     pub fn release(&mut self, context: &mut StepContext) {
-        self.release_durable(context);
+        self.release_durable_effects(context);
         while self.end_epoch(context) {
-            self.release_durable(context);
+            self.release_durable_effects(context);
         }
     }
 
-    fn release_durable(&mut self, context: &mut StepContext) {
-        while let Some(effect) = self.withheld.pop(context.journal) {
+    fn release_durable_effects(&mut self, context: &mut StepContext) {
+        while let Some(effect) = self.withheld_effects.pop(context.journal) {
             match effect {
                 Effect::Send { to, message } => {
                     context.out.push(Output::Send { to: NodeSet::only(to), message: *message })
@@ -366,10 +367,10 @@ impl Replica {
                         Output::put(context.out, || Output::Send { to, message: message() });
                     }
                 }
-                Effect::Candidacy(campaign) => self.candidacy_durable(context, campaign),
-                Effect::Bootstrapped => self.bootstrap_durable(context),
+                Effect::Candidacy(campaign) => self.on_candidacy_durable(context, campaign),
+                Effect::Bootstrapped => self.on_bootstrap_durable(context),
                 Effect::EpochEnded => self.enter_epoch(context),
-                Effect::EpochEntered => self.epoch_entered(context),
+                Effect::EpochEntered => self.on_epoch_entered(context),
             }
         }
     }
@@ -386,8 +387,8 @@ impl Replica {
     ) {
         self.forwards.forward_queued(context, &self.member, has_executed);
         self.reads.request_read_index(context, &self.member);
-        self.propose_ready(context, expiries, has_executed, execution_time, lifetimes);
-        if self.replication.wants_to_announce() {
+        self.propose_ready_batches(context, expiries, has_executed, execution_time, lifetimes);
+        if self.replication.wants_to_announce_chosen() {
             self.replication.announce_chosen(context, &self.member);
         }
         if self.reads.wants_confirming_heartbeat(&self.member) {
@@ -404,7 +405,7 @@ impl Replica {
     /// Whether [`Replica::end_iteration`] has something to do now.
     pub fn wants_iteration(&self, now: Time, expiries: &Expiries) -> bool {
         self.next_proposal(now, expiries).is_some()
-            || self.replication.wants_to_announce()
+            || self.replication.wants_to_announce_chosen()
             || self.reads.wants_confirming_heartbeat(&self.member)
             || self.forwards.wants_to_send(now)
             || self.reads.wants_high_water(&self.member)
@@ -419,9 +420,9 @@ impl Replica {
         if !self.member.paxos.is_commit_index_recorded() {
             self.member.paxos.sync_commit_index(context.journal);
         }
-        self.reject_waiting(context);
-        self.reads.give_up_quorum_reads(context, &self.member, Time::NEVER);
-        self.reads.give_up_read_index(context, &self.member, Time::NEVER);
+        self.reject_waiting_requests(context);
+        self.reads.fall_back_to_leader_reads(context, &self.member, Time::NEVER);
+        self.reads.reject_timed_out_reads(context, &self.member, Time::NEVER);
     }
 
     // ---- State.
@@ -432,7 +433,7 @@ impl Replica {
     }
 
     /// The members that a leader reports as [far behind](crate::message::Report::lagging).
-    pub(crate) fn lagging(&self, now: Time) -> NodeSet {
+    pub(crate) fn lagging_members(&self, now: Time) -> NodeSet {
         let member = &self.member;
         let is_behind =
             |id| member.paxos.leader().is_some_and(|leader| election::eligibility::is_far_behind(member, leader, id));
@@ -441,7 +442,7 @@ impl Replica {
     }
 
     /// Number of commands that wait to be proposed.
-    pub fn queued(&self) -> usize {
+    pub fn queued_commands(&self) -> usize {
         self.requests.backlog.len()
     }
 
@@ -487,8 +488,8 @@ impl Replica {
     }
 
     /// Whether no message or acceptance is waiting for the disk.
-    pub fn is_settled(&self) -> bool {
-        self.withheld.len() == 0
+    pub fn has_no_withheld_effects(&self) -> bool {
+        self.withheld_effects.len() == 0
     }
 
     // ---- Role changes.
@@ -514,10 +515,12 @@ impl Replica {
             self.election.count_failed_candidacy(context, &self.member, &ended_role);
         }
         if !matches!(ended_role, Role::Follower) {
-            self.role_ended(context, ended_role, StepDown::HigherView);
+            self.clean_up_role(context, ended_role, StepDown::HigherView);
         }
-        self.election
-            .observe(context, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
+        self.election.observe(
+            context,
+            if leader.is_some() { ElectionEvent::LeaderContact } else { ElectionEvent::CandidacyAdvanced },
+        );
     }
 
     /// Drops the state that belonged to the previous view. Called after each promise.
@@ -531,18 +534,16 @@ impl Replica {
 
     fn become_follower(&mut self, context: &mut StepContext, reason: StepDown) {
         let ended_role = self.member.paxos.resign();
-        self.role_ended(context, ended_role, reason);
+        self.clean_up_role(context, ended_role, reason);
     }
 
     /// Cleans up after a role that [`Paxos`] has just ended. This member is a follower now.
-    fn role_ended(&mut self, context: &mut StepContext, ended_role: Role, reason: StepDown) {
+    fn clean_up_role(&mut self, context: &mut StepContext, ended_role: Role, reason: StepDown) {
         let was_leader_or_candidate = matches!(ended_role, Role::Leader(_) | Role::Candidate(_));
         self.catch_up.candidacy_ended();
         match ended_role {
-            Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: reason }),
-            Role::Candidate(candidate) => {
-                context.emit_event(NodeEvent::SteppedDown { view: candidate.view, why: reason })
-            }
+            Role::Leader(leader) => context.emit_event(NodeEvent::SteppedDown { view: leader.view, reason }),
+            Role::Candidate(candidate) => context.emit_event(NodeEvent::SteppedDown { view: candidate.view, reason }),
             Role::PreCandidate(_) | Role::Follower => {}
         }
         if self.member.followed_leader == Some(self.member.id) {
@@ -551,21 +552,21 @@ impl Replica {
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may still respond.
         if was_leader_or_candidate {
             self.replication.end_view();
-            self.reject_waiting(context);
+            self.reject_waiting_requests(context);
         }
-        self.election.observe(context, Evidence::WaitBegan);
+        self.election.observe(context, ElectionEvent::WaitBegan);
     }
 
     /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self, context: &mut StepContext) {
-        self.election.observe(context, Evidence::ElectionEnded);
+        self.election.observe(context, ElectionEvent::ElectionEnded);
         self.catch_up.election_ended();
     }
 
     /// Rejects all waiting requests of clients and peers: those that this node would serve as the leader, and those for
     /// which it would relay the leader's response.
-    fn reject_waiting(&mut self, context: &mut StepContext) {
+    fn reject_waiting_requests(&mut self, context: &mut StepContext) {
         let leader = self.member.other_leader();
         self.requests.reject_all(context, &self.member.options, leader);
         self.forwards.reject_all(context, &self.member.options, leader);
@@ -574,7 +575,7 @@ impl Replica {
 
     /// Quarantines this data directory, so that it never votes again. The first reason is kept.
     fn retire(&mut self, reason: Quarantine) {
-        self.retirement.get_or_insert(reason);
+        self.quarantine_reason.get_or_insert(reason);
     }
 
     fn stop_with_fault(&mut self, fault: Fault) {
@@ -586,7 +587,7 @@ fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Opt
     // Members exchange their startup options even before the cluster is bootstrapped.
     if !member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
         Some(Ignored::NotRunning)
-    } else if !member.links.is_known(from) {
+    } else if !member.links.has_valid_hello(from) {
         Some(Ignored::Unverified)
     } else {
         let is_too_new = message.feature_level() > member.options.level;

@@ -38,7 +38,7 @@ impl StepContext<'_> {
 
     /// If `is_reached` is true, reports that `limit` was reached. Returns `is_reached`.
     #[inline(always)]
-    pub(super) fn at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
+    pub(super) fn report_if_at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
         if is_reached {
             Output::put_limit(self.out, limit);
         }
@@ -126,14 +126,17 @@ impl WithheldEffects {
 
     #[inline]
     pub(super) fn is_full(&self, context: &mut StepContext, member: &Member) -> bool {
-        context.at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
+        context.report_if_at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
     }
 }
 
 /// Whether too many bytes are waiting for the disk.
 #[inline]
 pub(super) fn is_backlogged(context: &mut StepContext, member: &Member) -> bool {
-    context.at_limit(Limit::DiskBacklogBytes, context.journal.backlog() > member.options.limits.disk_backlog_bytes)
+    context.report_if_at_limit(
+        Limit::DiskBacklogBytes,
+        context.journal.backlog() > member.options.limits.disk_backlog_bytes,
+    )
 }
 
 /// Replies to a client's command whose only result is success or a rejection, such as a request for a transfer.

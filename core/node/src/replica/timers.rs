@@ -1,13 +1,13 @@
 //! The replica's timers. Each deadline is stored in the part of the replica that sets it.
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
-//! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
+//! not in the list, because it also depends on conditions other than time. [`Replica::next_proposal_at`] computes it.
 
 use super::{Replica, member::Role, membership::learners::report_on_learner_links, step_context::StepContext};
 use crate::time::{Expiries, Nanos, Time};
 
 /// The log is quiet after this long without a write, or after the member's timeout if that is longer.
-const QUIET_MIN: Nanos = Nanos::secs(1);
+const LOG_QUIET_PERIOD_MIN: Nanos = Nanos::secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timer {
@@ -30,7 +30,7 @@ impl Timer {
 impl Replica {
     /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
-    fn due(&self, timer: Timer) -> Time {
+    fn timer_deadline(&self, timer: Timer) -> Time {
         match (timer, self.member.paxos.role()) {
             (Timer::Retry, _) => self.retry_at,
             (Timer::Overdue, _) => self.replication.deadline(),
@@ -44,19 +44,19 @@ impl Replica {
     /// Runs the timers that are due.
     pub fn wake(&mut self, context: &mut StepContext) {
         for timer in Timer::ALL {
-            if context.now >= self.due(timer) {
+            if context.now >= self.timer_deadline(timer) {
                 match timer {
-                    Timer::Retry => self.retry(context),
-                    Timer::Overdue => self.retry_late(context),
-                    Timer::Heartbeat => self.heartbeat_due(context),
-                    Timer::Election => self.election_due(context),
+                    Timer::Retry => self.retry_requests(context),
+                    Timer::Overdue => self.retransmit_late_proposals(context),
+                    Timer::Heartbeat => self.on_heartbeat_timer(context),
+                    Timer::Election => self.on_election_timer(context),
                 }
             }
         }
     }
 
     /// Retries every kind of outstanding request, and does the other periodic work.
-    fn retry(&mut self, context: &mut StepContext) {
+    fn retry_requests(&mut self, context: &mut StepContext) {
         let lateness = context.now.since(self.retry_at);
         self.retry_at = context.now + self.member.retry_interval();
         self.peer_evidence.retry_hello(context, &self.member);
@@ -65,17 +65,17 @@ impl Replica {
         if self.member.is_running() {
             self.measure_pace(context, lateness);
             self.record_last_write(context);
-            self.retry_promises(context);
-            self.retry_late(context);
+            self.retry_prepare(context);
+            self.retransmit_late_proposals(context);
             self.requests.backlog.expire(context);
-            self.forwards.time_out(context, &self.member);
+            self.forwards.time_out_commands(context, &self.member);
             self.catch_up.retry_snapshot(context, &self.member);
             self.catch_up.search_snapshot_source(context, &self.member);
             self.catch_up.retry_fetch(context, &self.member);
             self.set_own_repair_target(context);
             self.reads.retry_quorum_reads(context, &self.member);
             self.reads.retry_read_index(context, &self.member);
-            self.observe_old_disk(context.now);
+            self.track_old_disk_silence(context.now);
             report_on_learner_links(context, &self.member);
             self.peer_evidence.exchange_progress(context, &self.member);
             self.leave_if_removed(context);
@@ -93,9 +93,9 @@ impl Replica {
         let (index, executed_at) = self.last_write;
         let quiet_for = context.now.since(executed_at);
         let is_due = index > self.member.paxos.recorded_commit_index()
-            && quiet_for >= QUIET_MIN.max(self.member.timeout())
-            || !context.journal.is_state_recorded() && quiet_for >= self.member.retry_interval();
-        if is_due && !context.journal.lacks_storage() {
+            && quiet_for >= LOG_QUIET_PERIOD_MIN.max(self.member.timeout())
+            || !context.journal.is_state_hash_recorded() && quiet_for >= self.member.retry_interval();
+        if is_due && !context.journal.is_storage_unavailable() {
             self.member.paxos.record_commit_index(context.journal);
         }
     }
@@ -103,7 +103,7 @@ impl Replica {
     /// The next time at which [`Replica::wake`] or [`Replica::end_iteration`] has something to do.
     pub fn deadline(&self, now: Time, expiries: &Expiries) -> Time {
         // Hot path, called after every step: `fold` is faster here than `Iterator::min`.
-        let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));
-        self.proposal_at(now, expiries).map_or(timer, |proposal| proposal.min(timer))
+        let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.timer_deadline(timer)));
+        self.next_proposal_at(now, expiries).map_or(timer, |proposal| proposal.min(timer))
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 //! The checksum covers every byte, so a truncated or corrupt file is rejected.
 
-use super::{BackupFilter, KeptParts, SnapshotError};
+use super::{BackupFilter, BackupPartFilter, SnapshotError};
 use crate::{ClusterId, Index, NodeId, Revision, UnixTime};
 use alloc::{
     borrow::ToOwned,
@@ -91,7 +91,7 @@ pub struct Encoder<P, H> {
     checksum: Checksum<H>,
 }
 
-impl<P: KeptParts + Default, H: Sha256> Encoder<P, H> {
+impl<P: BackupPartFilter + Default, H: Sha256> Encoder<P, H> {
     /// Starts a backup. Returns the encoder and the first bytes of the file.
     pub fn begin(head: &Head) -> (Self, Vec<u8>) {
         let line = head.line().into_bytes();

@@ -8,13 +8,13 @@ use alloc::vec::Vec;
 
 /// Chooses the parts of a service's snapshot that belong in a backup. The parts are passed in the order of the
 /// snapshot.
-pub trait KeptParts {
-    fn keeps(&mut self, part: &[u8]) -> bool;
+pub trait BackupPartFilter {
+    fn should_keep(&mut self, part: &[u8]) -> bool;
 }
 
 /// Keeps all parts.
-impl KeptParts for () {
-    fn keeps(&mut self, _part: &[u8]) -> bool {
+impl BackupPartFilter for () {
+    fn should_keep(&mut self, _part: &[u8]) -> bool {
         true
     }
 }
@@ -30,7 +30,7 @@ pub struct BackupFilter<P> {
     pub parts: P,
 }
 
-impl<P: KeptParts> BackupFilter<P> {
+impl<P: BackupPartFilter> BackupFilter<P> {
     /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.pending.extend_from_slice(bytes);
@@ -45,7 +45,7 @@ impl<P: KeptParts> BackupFilter<P> {
             let is_kept = !core::mem::replace(&mut self.has_head, true)
                 || match classify_snapshot_part(part) {
                     SnapshotPart::Session | SnapshotPart::Capacities => false,
-                    SnapshotPart::Service(part) => self.parts.keeps(part),
+                    SnapshotPart::Service(part) => self.parts.should_keep(part),
                     SnapshotPart::Other => true,
                 };
             if is_kept {

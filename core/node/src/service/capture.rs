@@ -24,7 +24,7 @@ pub struct Capture<K, V> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Captured {
     /// A key was returned.
-    Taken,
+    Returned,
     /// A key was skipped because it did not exist when the capture started.
     Skipped,
     /// All keys have been returned.
@@ -39,7 +39,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
 
     /// Must be called before `key` is inserted, changed or removed. Saves the key's original value if the capture still
     /// needs it. `value` returns the key's current value, and is called at most once for each key.
-    pub fn keep(&mut self, key: &K, value: impl FnOnce() -> Option<V>) {
+    pub fn save_original(&mut self, key: &K, value: impl FnOnce() -> Option<V>) {
         if self.last_returned.as_ref().is_none_or(|last_returned| key > last_returned)
             && !self.originals.contains_key(key)
         {
@@ -63,7 +63,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
             (Some((key, value)), original) if original.is_none_or(|(original_key, _)| key < original_key) => {
                 take(key, value);
                 self.last_returned = Some(key.clone());
-                return Captured::Taken;
+                return Captured::Returned;
             }
             _ => self.originals.pop_first().expect("the arms above handle empty `originals`"),
         };
@@ -71,7 +71,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
             take(&key, value);
         }
         self.last_returned = Some(key);
-        if value.is_some() { Captured::Taken } else { Captured::Skipped }
+        if value.is_some() { Captured::Returned } else { Captured::Skipped }
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
             loop {
                 for _ in 0..random(4) {
                     let key = random(30);
-                    capture.keep(&key, || map.get(&key).copied());
+                    capture.save_original(&key, || map.get(&key).copied());
                     match random(3) {
                         0 => drop(map.remove(&key)),
                         _ => drop(map.insert(key, random(100))),
@@ -106,7 +106,7 @@ mod tests {
                 match capture
                     .step(|from| map.range((from, Bound::Unbounded)).next(), |key, value| taken.push((*key, *value)))
                 {
-                    Captured::Taken => assert_eq!(taken.len(), len_before + 1),
+                    Captured::Returned => assert_eq!(taken.len(), len_before + 1),
                     Captured::Skipped => assert_eq!(taken.len(), len_before),
                     Captured::End => break,
                 }

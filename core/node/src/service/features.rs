@@ -1,6 +1,6 @@
 //! The optional features of a [`Service`]. Every method has a default implementation that turns its feature off.
 
-use super::{ApplyContext, ChangeKind, EventCursor, KeyRange, RequestError, Scrubbed, origin::RestoredLeases};
+use super::{ApplyContext, ChangeKind, EventCursor, KeyRange, RequestError, ScrubResult, origin::RestoredLeases};
 #[cfg(doc)]
 use super::{PREFETCH_MAX, Service};
 use crate::{
@@ -46,14 +46,14 @@ pub trait Watchable {
     }
 
     /// The oldest revision whose events can still be read.
-    fn oldest(&self) -> Revision {
+    fn oldest_revision(&self) -> Revision {
         self.revision()
     }
 
-    /// The oldest revision at which a watch in progress can continue. It is below [`Watchable::oldest`] while this
-    /// member still has compacted changes in memory.
+    /// The oldest revision at which a watch in progress can continue. It is below [`Watchable::oldest_revision`] while
+    /// this member still has compacted changes in memory.
     fn oldest_in_memory(&self) -> Revision {
-        self.oldest()
+        self.oldest_revision()
     }
 
     /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision, kind and
@@ -209,13 +209,13 @@ pub struct Activity {
 pub trait Timed {
     /// The latest time of day in the state; [`UnixTime::UNKNOWN`] until one is set. `None` means that the service
     /// has no use for the time of day, so batches carry none.
-    fn time_of_day(&self) -> Option<UnixTime> {
+    fn wall_clock_time(&self) -> Option<UnixTime> {
         None
     }
 
     /// Called before [`Timed::advance`] if the batch has a time of day. The time may be wrong, and may go back. If the
     /// clocks may have jumped, `stepped_after` is the log time since the previous batch.
-    fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Nanos>) {}
+    fn set_wall_clock_time(&mut self, _time: UnixTime, _stepped_after: Option<Nanos>) {}
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
     /// `context.position` is 0, and `context.caller` is anonymous.
@@ -250,9 +250,9 @@ pub trait Integrity {
     }
 
     /// Checks the next part of the state against its hashes, and subtracts that work from `budget`. This must not
-    /// change the replicated state. The node stops if the result is [`Scrubbed::Corrupt`].
-    fn scrub(&mut self, _budget: &mut Work) -> Scrubbed {
-        Scrubbed::Intact
+    /// change the replicated state. The node stops if the result is [`ScrubResult::Corrupt`].
+    fn scrub(&mut self, _budget: &mut Work) -> ScrubResult {
+        ScrubResult::Intact
     }
 
     /// Whether the execution of a request or the creation of a snapshot has encountered data that does not match its

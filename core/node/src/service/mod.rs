@@ -23,14 +23,14 @@ pub mod work;
 #[cfg(test)]
 pub(crate) mod tape;
 
-pub use backup_filter::{BackupFilter, KeptParts};
+pub use backup_filter::{BackupFilter, BackupPartFilter};
 pub use capture::{Capture, Captured};
 pub use features::{Activity, Costs, Integrity, Permissions, Timed, Watchable};
 pub use session::{
     CommandResult, IN_FLIGHT_MAX, Lifetimes, Machine, SnapshotPart, TimestampFilter, classify_snapshot_part,
 };
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
-pub use sweep::{Scrubbed, Sweep};
+pub use sweep::{ScrubResult, Sweep};
 
 use crate::{
     caller::CallerRef,
@@ -180,17 +180,17 @@ pub trait Service: Watchable + Permissions + Costs + Timed + Integrity {
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
     /// What this binary can execute. `None` if the binaries of all members always support the same commands.
-    fn program(&self) -> Option<BinaryInfo> {
+    fn binary_info(&self) -> Option<BinaryInfo> {
         None
     }
 
-    /// The version of the state, which never decreases. Members reject links from a [binary](Service::program) with a
-    /// lower version.
+    /// The version of the state, which never decreases. Members reject links from a [binary](Service::binary_info) with
+    /// a lower version.
     fn version(&self) -> u32 {
         1
     }
 
-    /// For a service that implements [`Service::program`]: the leader's check that the binaries of all members can
+    /// For a service that implements [`Service::binary_info`]: the leader's check that the binaries of all members can
     /// execute a write. The write may have been [checked](Service::check) by a member with a different binary. The
     /// error is the reason that the client receives.
     fn admit(&self, _request: &[u8], _binaries: &MemberBinaries) -> Result<(), String> {

@@ -12,12 +12,12 @@ pub const RESTORE_GAP: u64 = 1 << 32;
 
 /// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound allows for 2^50 more
 /// revisions or ids below 2^53, the limit for exact integers in JSON parsers.
-const PLAUSIBLE_MICROS: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
+const PLAUSIBLE_CLOCK_MICROS: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
 /// The clock's reading in microseconds, as the number at which revisions and ids start. `None` if the reading is
 /// implausible, or is not above `highest`, the highest revision or id in the backup.
-pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
-    Some(unix_ns / 1000).filter(|micros| PLAUSIBLE_MICROS.contains(micros) && *micros > highest)
+pub fn first_number_from_clock(highest: u64, unix_ns: u64) -> Option<u64> {
+    Some(unix_ns / 1000).filter(|micros| PLAUSIBLE_CLOCK_MICROS.contains(micros) && *micros > highest)
 }
 
 /// The number at which the revisions and ids of a restored cluster start. It is always above `highest`.
@@ -25,8 +25,8 @@ pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
 /// Normally it is the clock's reading. A wrong clock does not prevent a restore: the number is then
 /// `highest + RESTORE_GAP` plus an offset. The offset still comes from the clock, so that two restores are unlikely to
 /// use the same numbers.
-pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
-    clock_number(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
+pub fn first_restored_number(highest: u64, unix_ns: u64) -> u64 {
+    first_number_from_clock(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
 }
 
 /// What a restore does with leases and their keys.
@@ -65,7 +65,7 @@ impl Origin {
     }
 
     /// The two numbers that encode the origin in a snapshot. Snapshots omit them for [`Origin::Empty`].
-    pub(crate) fn words(self) -> [u64; 2] {
+    pub(crate) fn to_words(self) -> [u64; 2] {
         match self {
             Origin::Empty => [0, 0],
             Origin::Waiting { highest } => [0, highest],
@@ -86,7 +86,7 @@ impl Origin {
 
     /// Includes the origin in the hash of the whole state.
     pub(crate) fn hash_with(self, state: u64) -> u64 {
-        let [index, number] = self.words();
+        let [index, number] = self.to_words();
         if self == Origin::Empty { state } else { hash_words([state, index, number]) }
     }
 }

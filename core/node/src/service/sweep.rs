@@ -7,7 +7,7 @@ use core::ops::Bound;
 
 /// The result of one step of a memory integrity check (a *scrub*). After `Intact`, the next step begins a new pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scrubbed {
+pub enum ScrubResult {
     /// The budget is spent.
     Unfinished,
     Intact,
@@ -19,12 +19,12 @@ pub enum Scrubbed {
 pub struct Sweep<K> {
     /// The first and the last key that remain to be visited. The last key is fixed at the start of the pass, so that a
     /// growing map does not prolong the pass.
-    rest: Option<(K, K)>,
+    remaining_range: Option<(K, K)>,
 }
 
 impl<K> Default for Sweep<K> {
     fn default() -> Self {
-        Self { rest: None }
+        Self { remaining_range: None }
     }
 }
 
@@ -38,12 +38,12 @@ impl<K> Eq for Sweep<K> {}
 
 impl<K: Ord + Clone> Sweep<K> {
     pub fn has_begun(&self) -> bool {
-        self.rest.is_some()
+        self.remaining_range.is_some()
     }
 
     /// Whether the pass in progress is going to visit this key.
-    pub fn is_ahead(&self, key: &K) -> bool {
-        self.rest.as_ref().is_some_and(|(first, last)| first <= key && key <= last)
+    pub fn will_visit(&self, key: &K) -> bool {
+        self.remaining_range.as_ref().is_some_and(|(first, last)| first <= key && key <= last)
     }
 
     /// Visits entries until `budget` is spent. `check` returns the work that an entry took, or `None` if it is corrupt.
@@ -52,17 +52,17 @@ impl<K: Ord + Clone> Sweep<K> {
         map: &BTreeMap<K, V>,
         budget: &mut Work,
         mut check: impl FnMut(&K, &V) -> Option<Work>,
-    ) -> Scrubbed {
+    ) -> ScrubResult {
         let whole_range = || map.keys().next().cloned().zip(map.keys().next_back().cloned());
-        let Some((first, last)) = self.rest.take().or_else(whole_range) else { return Scrubbed::Intact };
+        let Some((first, last)) = self.remaining_range.take().or_else(whole_range) else { return ScrubResult::Intact };
         for (key, value) in map.range((Bound::Included(first), Bound::Unbounded)).take_while(|(key, _)| **key <= last) {
             if *budget == 0 {
-                self.rest = Some((key.clone(), last.clone()));
-                return Scrubbed::Unfinished;
+                self.remaining_range = Some((key.clone(), last.clone()));
+                return ScrubResult::Unfinished;
             }
-            let Some(work) = check(key, value) else { return Scrubbed::Corrupt };
+            let Some(work) = check(key, value) else { return ScrubResult::Corrupt };
             *budget = budget.saturating_sub(work);
         }
-        Scrubbed::Intact
+        ScrubResult::Intact
     }
 }

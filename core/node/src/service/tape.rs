@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A service that records each execution. It appends the request to a list, and replies with the list's length. The
 /// reply is padded with 100 * n bytes, where n is the request's first byte.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Tape(pub Vec<Vec<u8>>);
+pub struct RecordingService(pub Vec<Vec<u8>>);
 
-impl Service for Tape {
+impl Service for RecordingService {
     fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let start = reply.len();
         self.0.push(request.to_vec());
@@ -52,13 +52,13 @@ impl Service for Tape {
     }
 }
 
-impl Watchable for Tape {
+impl Watchable for RecordingService {
     fn revision(&self) -> Revision {
         Revision(self.0.len() as u64)
     }
 }
 
-impl Permissions for Tape {}
-impl Costs for Tape {}
-impl Timed for Tape {}
-impl Integrity for Tape {}
+impl Permissions for RecordingService {}
+impl Costs for RecordingService {}
+impl Timed for RecordingService {}
+impl Integrity for RecordingService {}

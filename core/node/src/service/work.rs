@@ -34,32 +34,32 @@ pub const RESPONSE: Work = 512;
 const SENT_BYTE: Work = 8;
 
 /// The allowance of work for each byte of a request. Queues and batches are limited in bytes, which bounds that work.
-const PAID_BY_BYTE: Work = 32;
+const ALLOWANCE_PER_BYTE: Work = 32;
 /// The allowance of work that each request has regardless of its size.
-const PAID_BY_REQUEST: Work = 4000;
+const ALLOWANCE_PER_REQUEST: Work = 4000;
 
 /// The work of comparing this many bytes.
 #[inline]
-pub const fn comparing(bytes: usize) -> Work {
+pub const fn cost_of_comparing(bytes: usize) -> Work {
     bytes as Work / 4
 }
 
 /// The work of copying, hashing or parsing this many bytes.
 #[inline]
-pub const fn copying(bytes: usize) -> Work {
+pub const fn cost_of_copying(bytes: usize) -> Work {
     bytes as Work
 }
 
 /// The work of sending this many bytes to a client.
 #[inline]
-pub const fn sending(bytes: usize) -> Work {
+pub const fn cost_of_sending(bytes: usize) -> Work {
     bytes as Work * SENT_BYTE
 }
 
 /// The part of `work` that exceeds the allowance of its request.
 #[inline]
-pub const fn unpaid(request: &[u8], work: Work) -> Work {
-    work.saturating_sub(PAID_BY_REQUEST + PAID_BY_BYTE * request.len() as Work)
+pub const fn excess_over_allowance(request: &[u8], work: Work) -> Work {
+    work.saturating_sub(ALLOWANCE_PER_REQUEST + ALLOWANCE_PER_BYTE * request.len() as Work)
 }
 
 /// The bytes that a [fair queue](crate::caller::fair) charges for `work`.
@@ -107,23 +107,23 @@ impl Eq for Meter {}
 pub(crate) struct Debts {
     limit: usize,
     shares: Shares,
-    largest: usize,
+    largest_debt: usize,
 }
 
 impl Debts {
     pub(crate) fn new(limits: &Limits) -> Self {
-        Self { limit: limits.debt_work, shares: Shares::default(), largest: 0 }
+        Self { limit: limits.debt_work, shares: Shares::default(), largest_debt: 0 }
     }
 
     #[inline]
     pub(crate) fn charge(&mut self, tenant: impl FnOnce() -> Tenant, request: &[u8], work: Work) {
         // If the simulator has lowered the limit, the allowance of a request is lowered too. Otherwise small requests
         // could never reach the limit.
-        let debt = unpaid(request, work + PAID_BY_REQUEST.saturating_sub(self.limit as Work));
+        let debt = excess_over_allowance(request, work + ALLOWANCE_PER_REQUEST.saturating_sub(self.limit as Work));
         if debt > 0 {
             let tenant = tenant();
             self.shares.add(tenant, debt.min(self.limit as Work) as usize);
-            self.largest = self.largest.max(self.shares.of(tenant));
+            self.largest_debt = self.largest_debt.max(self.shares.of(tenant));
         }
     }
 
@@ -132,7 +132,7 @@ impl Debts {
     #[inline]
     pub(crate) fn is_blocked(&self, tenant: impl FnOnce() -> Tenant) -> bool {
         let total = self.shares.total();
-        total >= self.limit && self.shares.of(tenant()).max(total - self.largest) >= self.limit
+        total >= self.limit && self.shares.of(tenant()).max(total - self.largest_debt) >= self.limit
     }
 }
 

@@ -56,7 +56,7 @@ impl Encoder {
     }
 
     /// Like [`Encoder::encode`], for a message with one recipient.
-    pub fn encode_for_one<M: Framed>(&mut self, message: &M) -> Result<Encoded<'_>, FrameError> {
+    pub fn encode_for_one_recipient<M: Framed>(&mut self, message: &M) -> Result<Encoded<'_>, FrameError> {
         self.encode_frame(message)?;
         Ok(if self.chunks.is_empty() {
             Encoded::Contiguous(&self.scratch)

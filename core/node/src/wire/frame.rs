@@ -230,11 +230,11 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 /// [`FrameReader::read`] does not consume.
 ///
 /// ```
-/// use iosdb_core::{message::{Admin, ClientRequest}, wire::{Encoder, FrameReader, SmallPayloads}};
+/// use iosdb_core::{message::{Admin, ClientRequest}, wire::{Encoder, FrameReader, PayloadArena}};
 /// let mut encoder = Encoder::default();
 /// let received = encoder.encode(&ClientRequest::new(7, Admin::Status)).unwrap().concat();
 /// let mut reader = FrameReader::<ClientRequest>::default();
-/// let mut payloads = SmallPayloads::default();
+/// let mut payloads = PayloadArena::default();
 /// let mut bytes = received.as_slice();
 /// while let Some(request) = reader.read(&mut bytes, &mut payloads).unwrap() {
 ///     assert_eq!(request, ClientRequest::new(7, Admin::Status));
@@ -281,7 +281,7 @@ impl<M: Framed> FrameReader<M> {
     /// Removes bytes from the front of `bytes` until a message is complete. Returns `None` if the bytes run out first.
     /// After an error the link must be closed: every further call returns the same error. All links of a driver share
     /// `payloads`.
-    pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
+    pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut PayloadArena) -> Result<Option<M>, FrameError> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -293,7 +293,7 @@ impl<M: Framed> FrameReader<M> {
     /// Abandons the unfinished frame if its header is complete and its payload area has more than `max` bytes. Returns
     /// the message without its payloads, and how many further bytes of the link the caller must skip. The checksum is
     /// not verified, so use the message only to address a rejection.
-    pub fn abandon_above(&mut self, max: usize) -> Result<Option<(M, usize)>, FrameError> {
+    pub fn abandon_if_larger_than(&mut self, max: usize) -> Result<Option<(M, usize)>, FrameError> {
         let is_long = |head: &Head| head.payload_len > max && self.header.len() == head.header_len;
         let Some(head) = self.current.filter(is_long) else { return Ok(None) };
         let Self { header, payload, .. } = core::mem::replace(self, Self::new(self.limit));
@@ -312,7 +312,7 @@ impl<M: Framed> FrameReader<M> {
     }
 
     /// Starts reading a new frame. Most frames arrive whole, and bypass the buffers.
-    fn read_new_frame(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
+    fn read_new_frame(&mut self, bytes: &mut &[u8], payloads: &mut PayloadArena) -> Result<Option<M>, FrameError> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD_LEN>() else {
             return self.read_buffered(bytes, payloads);
         };
@@ -326,7 +326,7 @@ impl<M: Framed> FrameReader<M> {
         head.decode_body(header, payloads.store(payload)).map(Some)
     }
 
-    fn read_buffered(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
+    fn read_buffered(&mut self, bytes: &mut &[u8], payloads: &mut PayloadArena) -> Result<Option<M>, FrameError> {
         let Some(head) = self.read_head(bytes)? else { return Ok(None) };
         let part = take(bytes, head.header_len - self.header.len());
         self.header.extend_from_slice(part);
@@ -387,11 +387,11 @@ fn reserve_payload(buffer: &mut Vec<u8>, more: usize, total: usize) {
 /// consecutive payloads lie close together. A large payload gets its own allocation, so that a batch that stays in the
 /// log does not keep a shared chunk alive.
 #[derive(Debug, Default)]
-pub struct SmallPayloads {
+pub struct PayloadArena {
     chunk: BytesMut,
 }
 
-impl SmallPayloads {
+impl PayloadArena {
     const CHUNK_BYTES: usize = 8 << 10;
     const SMALL_MAX: usize = 1 << 10;
 
@@ -409,7 +409,7 @@ impl SmallPayloads {
         self.chunk.split().freeze()
     }
 
-    /// Like [`SmallPayloads::store`], but takes the payload out of a buffer, and leaves that buffer empty.
+    /// Like [`PayloadArena::store`], but takes the payload out of a buffer, and leaves that buffer empty.
     fn store_buffer(&mut self, payload: &mut Vec<u8>) -> Bytes {
         if payload.len() > Self::SMALL_MAX {
             return Bytes::from(core::mem::take(payload));
@@ -426,10 +426,10 @@ mod tests {
 
     #[test]
     fn small_payloads_share_a_chunk_until_it_is_full() {
-        let mut payloads = SmallPayloads::default();
-        let mut store = |byte: u8| (payloads.store(&[byte; SmallPayloads::SMALL_MAX]), payloads.chunk.capacity() >> 10);
+        let mut payloads = PayloadArena::default();
+        let mut store = |byte: u8| (payloads.store(&[byte; PayloadArena::SMALL_MAX]), payloads.chunk.capacity() >> 10);
         let (stored, free_kib): (Vec<Bytes>, Vec<usize>) = (0..9).map(&mut store).unzip();
         assert_eq!(free_kib, [7, 6, 5, 4, 3, 2, 1, 0, 7]);
-        assert!(stored.iter().zip(0_u8..).all(|(payload, byte)| payload[..] == [byte; SmallPayloads::SMALL_MAX]));
+        assert!(stored.iter().zip(0_u8..).all(|(payload, byte)| payload[..] == [byte; PayloadArena::SMALL_MAX]));
     }
 }

@@ -24,9 +24,9 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &str) {
             text += &format!("  {}\n", hex(row));
         }
     }
-    let same = text.split_whitespace().eq(expected.split_whitespace());
+    let is_unchanged = text.split_whitespace().eq(expected.split_whitespace());
     assert!(
-        same,
+        is_unchanged,
         "the frames differ from the frozen ones (see docs/reference/compatibility.md). They are now:\n{text}"
     );
 }

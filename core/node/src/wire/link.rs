@@ -14,7 +14,7 @@
 //! ```
 //! A chunk has no checksum. Corruption of a chunk is detected by the checksum of the frame in it.
 
-use super::{FrameError, FrameReader, SmallPayloads};
+use super::{FrameError, FrameReader, PayloadArena};
 use crate::{
     flow_control::send_window::{Path, SendWindow},
     message::PeerMessage,
@@ -152,7 +152,7 @@ impl<T: Clone> Outbox<T> {
         self.bytes_since_ack_request += range.len() as u64;
         let wants_ack = range.len() == free_bytes
             || self.bytes_since_ack_request >= ack_interval_bytes as u64
-            || now.since(self.ack_requested_at) >= self.window.target();
+            || now.since(self.ack_requested_at) >= self.window.target_delay();
         if wants_ack {
             self.ack_requests += 1;
             self.window.send(now, self.ack_requests, self.bytes_since_ack_request);
@@ -168,7 +168,7 @@ impl<T: Clone> Outbox<T> {
     pub fn on_ack(&mut self, now: Time, ack: ChunkAck) -> bool {
         let elapsed = ack.micros.wrapping_sub(self.peer_micros as u32).cast_signed();
         self.peer_micros = self.peer_micros.wrapping_add_signed(elapsed.into());
-        if let Some(oldest_flight) = self.window.oldest() {
+        if let Some(oldest_flight) = self.window.oldest_flight() {
             self.window.acknowledge(now, oldest_flight, Time(self.peer_micros.wrapping_mul(Nanos::micros(1).0)));
         }
         self.queued_bytes > 0 || self.window.in_flight() > 0
@@ -204,7 +204,7 @@ pub struct LinkReader {
 
 impl LinkReader {
     /// Like [`FrameReader::read`]: consumes bytes up to the next event. After an error the link must be closed.
-    pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<Received>, FrameError> {
+    pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut PayloadArena) -> Result<Option<Received>, FrameError> {
         loop {
             let received = if self.head_len == CHUNK_HEAD_LEN && self.chunk_bytes_left == 0 {
                 self.end_chunk()
@@ -271,7 +271,7 @@ mod tests {
         let payload = vec![CHUNK_MAGIC; payload_len].into();
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
         let entries = vec![(Index(1), batch.finish(Timestamp::without_leader(Time::ZERO)))];
-        PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
+        PeerMessage::Entries { nonce: (Incarnation(1), 1), leader_state: None, entries }
     }
 
     fn frame(message: &PeerMessage) -> Vec<u8> {
@@ -304,7 +304,7 @@ mod tests {
             while !stream.is_empty() {
                 now = now + Nanos::millis(300);
                 for mut bytes in stream.chunks(chunk_len) {
-                    while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
+                    while let Some(received) = reader.read(&mut bytes, &mut PayloadArena::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),
                             Received::Chunk { wants_ack: true, .. } => _ = outbox.on_ack(now, ChunkAck::new(now)),
@@ -321,7 +321,7 @@ mod tests {
     /// Simulates a link of `rate` bytes per second, on which one or both endpoints (`senders`) always have data. Its
     /// round trip changes from `millis[0]` to `millis[1]`. Returns, for the time after the windows have adapted, the
     /// lowest utilization of a direction in percent, and the longest wait of a control frame.
-    fn saturate(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Nanos) {
+    fn simulate_saturated_link(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Nanos) {
         let phase = Nanos::millis(40 * millis[0].max(millis[1]).max(100));
         let [changed, adapted, end] = [1, 2, 4].map(|phases| Time::ZERO + phase.times(phases));
         let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
@@ -365,7 +365,7 @@ mod tests {
         for (rate, millis) in [(200_000, [1, 1]), (10_000_000, [150, 1]), (10_000_000, [1, 150]), (500_000, [1, 2000])]
         {
             for senders in [1, 2] {
-                let (used, wait) = saturate(senders, rate, millis);
+                let (used, wait) = simulate_saturated_link(senders, rate, millis);
                 assert!(
                     used >= [80, 55][senders - 1] && wait <= Nanos::millis(150 + 3 * millis[1]),
                     "{senders} at {millis:?}: {used} %, {wait}"
@@ -386,7 +386,7 @@ mod tests {
         for head in
             [[CHUNK_MAGIC, 8, 0, 0, 0, 0], [CHUNK_MAGIC, IS_ACK | WANTS_ACK, 0, 0, 0, 0], [CHUNK_MAGIC, 0, 1, 0, 1, 0]]
         {
-            let read = LinkReader::default().read(&mut &head[..], &mut SmallPayloads::default());
+            let read = LinkReader::default().read(&mut &head[..], &mut PayloadArena::default());
             assert_eq!(read, Err(FrameError::Chunk));
         }
     }

@@ -43,7 +43,7 @@ mod samples;
 mod tests;
 
 pub use encoder::{Encoded, Encoder};
-pub use frame::{FrameError, FrameReader, Kind, SmallPayloads, checksum, decode_frame};
+pub use frame::{FrameError, FrameReader, Kind, PayloadArena, checksum, decode_frame};
 pub use link::{Chunk, ChunkAck, LinkReader, Outbox, Received};
 pub use payload::Framed;
 

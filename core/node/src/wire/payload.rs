@@ -112,8 +112,8 @@ impl<P> PeerMessage<P> {
     ) -> Result<PeerMessage<Q>, E> {
         Ok(match *self {
             PeerMessage::Hello(ref hello) => PeerMessage::Hello(hello.clone()),
-            PeerMessage::Refused { nonce, incarnation, why: reason } => {
-                PeerMessage::Refused { nonce, incarnation, why: reason }
+            PeerMessage::Refused { directory_id: nonce, incarnation, reason } => {
+                PeerMessage::Refused { directory_id: nonce, incarnation, reason }
             }
             PeerMessage::PreVote { view, commit_index } => PeerMessage::PreVote { view, commit_index },
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
@@ -146,9 +146,11 @@ impl<P> PeerMessage<P> {
             PeerMessage::Fetch { nonce, from, to, chunks, prefix } => {
                 PeerMessage::Fetch { nonce, from, to, chunks, prefix }
             }
-            PeerMessage::Entries { nonce, ref leading, ref entries } => {
-                PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }
-            }
+            PeerMessage::Entries { nonce, leader_state: ref leading, ref entries } => PeerMessage::Entries {
+                nonce,
+                leader_state: leading.clone(),
+                entries: try_map_batches(entries, convert)?,
+            },
             PeerMessage::Delegate { view, index, ref batch, commit_index } => {
                 PeerMessage::Delegate { view, index, batch: convert(batch)?, commit_index }
             }
@@ -157,8 +159,8 @@ impl<P> PeerMessage<P> {
             }
             PeerMessage::Forwarded { nonce, ref outcome } => PeerMessage::Forwarded { nonce, outcome: outcome.clone() },
             PeerMessage::HighWaterAsk { nonce, prefix } => PeerMessage::HighWaterAsk { nonce, prefix },
-            PeerMessage::HighWater { nonce, high, commit_index, view, prefix } => {
-                PeerMessage::HighWater { nonce, high, commit_index, view, prefix }
+            PeerMessage::HighWater { nonce, highest_index: high, commit_index, view, prefix } => {
+                PeerMessage::HighWater { nonce, highest_index: high, commit_index, view, prefix }
             }
             PeerMessage::Transfer { view } => PeerMessage::Transfer { view },
             PeerMessage::SnapshotAsk { above } => PeerMessage::SnapshotAsk { above },

@@ -70,7 +70,7 @@ fn sighting() -> crate::Sighting {
 }
 
 /// The metadata that identifies a complete snapshot.
-fn meta() -> SnapshotMeta {
+fn snapshot_meta() -> SnapshotMeta {
     SnapshotMeta {
         index: Index(1000),
         state_hash: 1 << 60,
@@ -86,14 +86,14 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let nonce = DataDirectoryId(7 << 100);
     let incarnation = Incarnation(4);
     let hello = Hello {
-        levels: (1, 1),
+        feature_levels: (1, 1),
         node: NodeId(63),
-        nonce,
+        directory_id: nonce,
         incarnation,
         bootstrapped: Some((ClusterId(u128::MAX), vec![nonce, DataDirectoryId(1)])),
-        complete: true,
-        genesis: u64::MAX,
-        answer: true,
+        is_bootstrap_complete: true,
+        genesis_hash: u64::MAX,
+        wants_reply: true,
         capacity: Some(crate::Capacity {
             quota_bytes: 1,
             service_bytes: 2,
@@ -102,13 +102,14 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             ..crate::Capacity::UNLIMITED
         }),
         lineage: crate::Lineage { tokens: vec![7, u32::MAX], sightings: vec![sighting()] },
-        recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
+        recovered_votes: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
         addresses: None,
-        program: Some(crate::BinaryInfo { version: 2, names: [9].into() }),
+        binary: Some(crate::BinaryInfo { version: 2, names: [9].into() }),
         prefix: PREFIX,
     };
-    let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
+    let hello_before_bootstrap =
+        Hello { bootstrapped: None, is_bootstrap_complete: false, wants_reply: false, ..hello.clone() };
     let request_id = (incarnation, 77);
     let commit_index = Index(4);
     let accept =
@@ -116,7 +117,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     let first_messages = vec![
         PeerMessage::Hello(Box::new(hello)),
         PeerMessage::Hello(Box::new(hello_before_bootstrap)),
-        PeerMessage::Refused { nonce, incarnation, why: LinkRejection::Disk },
+        PeerMessage::Refused { directory_id: nonce, incarnation, reason: LinkRejection::Disk },
         PeerMessage::PreVote { view: VIEW, commit_index: Index(4) },
         PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, is_far_ahead: false, promised: View::ZERO },
         PeerMessage::Prepare { view: VIEW, from: Index(5), prefix: PREFIX },
@@ -139,10 +140,10 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), chunks: 2, prefix: PREFIX },
         PeerMessage::Entries {
             nonce: request_id,
-            leading: Some(Box::new((VIEW, Index(4)))),
+            leader_state: Some(Box::new((VIEW, Index(4)))),
             entries: vec![(Index(5), batch(3)), (Index(6), Batch::noop()), (Index(7), batch(2000))],
         },
-        PeerMessage::Entries { nonce: request_id, leading: None, entries: vec![] },
+        PeerMessage::Entries { nonce: request_id, leader_state: None, entries: vec![] },
     ];
     [first_messages, remaining_peer_messages(request_id)].concat()
 }
@@ -162,7 +163,13 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Forward { nonce: request_id, batch: batch(3), forward_options: Box::new(options) },
         PeerMessage::Forwarded {
             nonce: request_id,
-            outcome: ForwardOutcome::Proposed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
+            outcome: ForwardOutcome::Proposed {
+                index: Index(5),
+                digest: Digest(9),
+                batch_position: 1,
+                first: 2,
+                count: 3,
+            },
         },
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Rejected { first: 0, count: 3 } },
         PeerMessage::Forwarded {
@@ -172,21 +179,25 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Received },
         PeerMessage::Forwarded {
             nonce: request_id,
-            outcome: ForwardOutcome::Invalid { first: 1, count: 2, why: "too new".into() },
+            outcome: ForwardOutcome::Invalid { first: 1, count: 2, reason: "too new".into() },
         },
         PeerMessage::HighWaterAsk { nonce: request_id, prefix: PREFIX },
         PeerMessage::HighWater {
             nonce: request_id,
-            high: Index(6),
+            highest_index: Index(6),
             commit_index: Index(4),
             view: VIEW,
             prefix: PREFIX,
         },
         PeerMessage::Transfer { view: VIEW },
         PeerMessage::SnapshotAsk { above: Index(5) },
-        PeerMessage::SnapshotOffer { meta: meta() },
-        PeerMessage::SnapshotAck { meta: meta(), next: 3 },
-        PeerMessage::SnapshotChunk { meta: Box::new(meta()), number: 3, data: Bytes::from_static(b"part of a stream") },
+        PeerMessage::SnapshotOffer { meta: snapshot_meta() },
+        PeerMessage::SnapshotAck { meta: snapshot_meta(), next: 3 },
+        PeerMessage::SnapshotChunk {
+            meta: Box::new(snapshot_meta()),
+            number: 3,
+            data: Bytes::from_static(b"part of a stream"),
+        },
         PeerMessage::Diverged { index: Index(64), state_hash: 0x5eed },
         PeerMessage::Released { view: VIEW },
         PeerMessage::ReadIndexAsk { nonce: request_id, promised: VIEW, prefix: PREFIX },
@@ -250,7 +261,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Body::Close { session: SESSION }),
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"get A") }),
         ClientRequest::new(tag, Admin::Status),
-        ClientRequest::new(tag, Body::Members).by(Caller::ANONYMOUS.with_program("ios")),
+        ClientRequest::new(tag, Body::Members).with_caller(Caller::ANONYMOUS.with_program("ios")),
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Participant, payload: Bytes::from_static(b"get A") }),
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload: Bytes::from_static(b"get A") }),
         ClientRequest::new(tag, Admin::Transfer { to: None }),
@@ -260,7 +271,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Body::WatchCredit { credit: 1 << 16 }),
         ClientRequest::new(tag, Body::Unwatch),
         ClientRequest::new(tag, Admin::Snapshot { above: Index(5) }),
-        ClientRequest::new(tag, Admin::SnapshotBlock { meta: meta(), number: 3 }),
+        ClientRequest::new(tag, Admin::SnapshotBlock { meta: snapshot_meta(), number: 3 }),
         ClientRequest::new(tag, Admin::Membership),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
@@ -269,7 +280,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
             tag,
             Body::Login(Box::new(crate::Credentials { user: "ada".into(), password: "pw".into() })),
         ),
-        ClientRequest::new(tag, Admin::Report.at(NodeId(2))),
+        ClientRequest::new(tag, Admin::Report.relay_to(NodeId(2))),
     ]
 }
 
@@ -384,13 +395,13 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         reachable: vec![NodeId(0), NodeId(2)],
         commit_index: Index(4),
         applied: Index(4),
-        last: Index(8),
+        last_index: Index(8),
         revision: Revision(100),
         state_hash: 1,
         sessions: 2,
         log_time: Time(3),
-        time_of_day: crate::UnixTime(4),
-        unknown: 4,
+        wall_clock_time: crate::UnixTime(4),
+        unreadable_entries: 4,
         log_incomplete: true,
         timeout: Nanos::millis(500),
     };
@@ -404,9 +415,9 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     let report = Report {
         status,
         client_addresses: members.into(),
-        queued: Utilization { used: 5, limit: 65536 },
-        kept: Utilization { used: 300, limit: 1_000_000 },
-        kept_bytes: Utilization { used: 9000, limit: 1 << 30 },
+        queued_commands: Utilization { used: 5, limit: 65536 },
+        log_entries: Utilization { used: 300, limit: 1_000_000 },
+        log_bytes: Utilization { used: 9000, limit: 1 << 30 },
         lag: Some(2),
         behind_for: Nanos::secs(3),
         is_catching_up: true,
@@ -421,7 +432,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     responses.push(ClientResponse::Report { tag, report: Box::new(report) });
     let payload = Bytes::from_static(b"events");
     responses.push(ClientResponse::Events { tag, from: Revision(7), next: Revision(101), payload });
-    let snapshot = Some(Box::new(DurableSnapshot { meta: meta(), revision: Revision(100) }));
+    let snapshot = Some(Box::new(DurableSnapshot { meta: snapshot_meta(), revision: Revision(100) }));
     responses.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
     responses.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     responses.push(ClientResponse::Membership { tag, membership: Box::new(membership()) });

@@ -18,7 +18,7 @@ fn encode<M: Framed>(message: &M) -> Bytes {
 }
 
 /// Builds a frame of `M` with any header and payload area, and valid checksums.
-fn forge<M: Framed>(header: &[u8], payload: &[u8]) -> Bytes {
+fn forge_frame<M: Framed>(header: &[u8], payload: &[u8]) -> Bytes {
     let body_checksum = checksum(&[header, payload]);
     let head = frame::Head { kind: M::KIND, header_len: header.len(), payload_len: payload.len(), body_checksum };
     Bytes::from([head.encode().as_slice(), header, payload].concat())
@@ -36,7 +36,7 @@ fn encode_head(kind: u8, header_len: u32, payload_len: u32) -> Vec<u8> {
 /// The error that a link reports when it receives `bytes`. Further reads must return the same error.
 fn read_error<M: Framed + Debug>(bytes: &[u8]) -> FrameError {
     let mut reader = FrameReader::<M>::default();
-    let mut payloads = SmallPayloads::default();
+    let mut payloads = PayloadArena::default();
     let mut rest = bytes;
     let error = loop {
         match reader.read(&mut rest, &mut payloads) {
@@ -66,7 +66,7 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
     // Read the stream in parts of every size up to a few times `HEAD_LEN`, then in parts that hold many frames.
     for part_len in (1..64).chain([1000, 5000, stream.len()]) {
         let mut reader = FrameReader::<M>::default();
-        let mut payloads = SmallPayloads::default();
+        let mut payloads = PayloadArena::default();
         let mut received = Vec::new();
         for mut bytes in stream.chunks(part_len) {
             while let Some(message) = reader.read(&mut bytes, &mut payloads).unwrap() {
@@ -89,7 +89,7 @@ fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let mut header = [0; 100];
     header[..prefix.len()].copy_from_slice(prefix);
     header[prefix.len()] = last + 1;
-    let error = decode_frame::<M>(&forge::<M>(&header, &[])).unwrap_err();
+    let error = decode_frame::<M>(&forge_frame::<M>(&header, &[])).unwrap_err();
     assert_eq!(error, FrameError::Header(M::KIND), "a variant after number {last} has no sample");
 }
 
@@ -150,25 +150,25 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
         if payload.len() > 20_000 {
             continue;
         }
-        assert_eq!(decode_frame::<M>(&forge::<M>(header, payload)).as_ref(), Ok(message));
+        assert_eq!(decode_frame::<M>(&forge_frame::<M>(header, payload)).as_ref(), Ok(message));
         for end in 0..header.len() {
-            let error = decode_frame::<M>(&forge::<M>(&header[..end], payload)).unwrap_err();
+            let error = decode_frame::<M>(&forge_frame::<M>(&header[..end], payload)).unwrap_err();
             assert_eq!(error, FrameError::Header(M::KIND), "{message:?} cut to {end}");
         }
         let longer = [header, &[0]].concat();
-        let error = decode_frame::<M>(&forge::<M>(&longer, payload)).unwrap_err();
+        let error = decode_frame::<M>(&forge_frame::<M>(&longer, payload)).unwrap_err();
         assert_eq!(error, FrameError::HeaderTrailing { bytes: 1 });
-        let error = decode_frame::<M>(&forge::<M>(header, &[payload, &[0]].concat())).unwrap_err();
+        let error = decode_frame::<M>(&forge_frame::<M>(header, &[payload, &[0]].concat())).unwrap_err();
         assert_eq!(error, FrameError::PayloadTrailing { bytes: 1 });
         if let Some(end) = payload.len().checked_sub(1) {
-            let error = decode_frame::<M>(&forge::<M>(header, &payload[..end])).unwrap_err();
+            let error = decode_frame::<M>(&forge_frame::<M>(header, &payload[..end])).unwrap_err();
             assert_eq!(error, FrameError::PayloadShort { bytes: 1 });
         }
         for offset in 0..header.len() {
             for byte in 0..=255 {
                 let mut header = header.to_vec();
                 header[offset] = byte;
-                if let Ok(other) = decode_frame::<M>(&forge::<M>(&header, payload)) {
+                if let Ok(other) = decode_frame::<M>(&forge_frame::<M>(&header, payload)) {
                     assert_eq!(decode_frame::<M>(&encode(&other)).as_ref(), Ok(&other));
                 }
             }
@@ -186,7 +186,8 @@ fn forged_header_is_rejected_without_panic() {
 #[test]
 fn payloads_are_zero_copy() {
     let sent = batch(5000);
-    let message = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries: vec![(Index(1), sent)] };
+    let message =
+        PeerMessage::Entries { nonce: (Incarnation(1), 1), leader_state: None, entries: vec![(Index(1), sent)] };
     let PeerMessage::Entries { entries, .. } = &message else { unreachable!() };
     let mut encoder = Encoder::default();
     let chunks = encoder.encode(&message).unwrap();
@@ -224,8 +225,8 @@ fn each_invalid_head_has_its_own_error() {
     let header_len = (1 << 20) + 1;
     check(&encode_head(1, header_len, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header_len) });
     check(&encode_head(1, 0, 0), FrameError::Header(Kind::Peer));
-    check(&forge::<PeerMessage>(&[200], &[]), FrameError::Header(Kind::Peer));
-    let mut corrupt = forge::<PeerMessage>(&[200], &[]).to_vec();
+    check(&forge_frame::<PeerMessage>(&[200], &[]), FrameError::Header(Kind::Peer));
+    let mut corrupt = forge_frame::<PeerMessage>(&[200], &[]).to_vec();
     corrupt[HEAD_LEN] ^= 1;
     check(&corrupt, FrameError::BodyChecksum);
 }
@@ -235,7 +236,7 @@ fn oversized_frame_is_rejected_by_reader_and_encoder() {
     let error = read_error::<ClientRequest>(&encode_head(2, 20, 100_000_000));
     expect!["a frame of 100000040 bytes is over the limit of 11075584"].assert_eq(&error.to_string());
     let mut limited_reader = FrameReader::<ClientRequest>::new(99);
-    let error = limited_reader.read(&mut encode_head(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
+    let error = limited_reader.read(&mut encode_head(2, 20, 60).as_slice(), &mut PayloadArena::default()).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });
 
     let mut encoder = Encoder::default();
@@ -245,7 +246,7 @@ fn oversized_frame_is_rejected_by_reader_and_encoder() {
     let error = encoder.encode(&read_request(limit)).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: limit as u64, actual: limit as u64 + 20 });
     let entries = (0..300_000).map(|index| (Index(index), Batch::noop())).collect();
-    let entries = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
+    let entries = PeerMessage::Entries { nonce: (Incarnation(1), 1), leader_state: None, entries };
     let error = encoder.encode(&entries).err().unwrap();
     assert!(matches!(error, FrameError::HeaderTooLarge { limit: 0x10_0000, .. }), "{error}");
     let small = ClientRequest::new(1, Body::Hello);
@@ -257,8 +258,8 @@ fn invalid_node_id_and_batch_are_rejected() {
     // A node id has only 64 values, and sets of nodes rely on that.
     // The header of a `PreVote` holds its variant number, the round and the node id of its view, and an index.
     let pre_vote = [2, 1, 63, 0];
-    assert!(decode_frame::<PeerMessage>(&forge::<PeerMessage>(&pre_vote, &[])).is_ok());
-    let error = decode_frame::<PeerMessage>(&forge::<PeerMessage>(&[2, 1, 64, 0], &[])).unwrap_err();
+    assert!(decode_frame::<PeerMessage>(&forge_frame::<PeerMessage>(&pre_vote, &[])).is_ok());
+    let error = decode_frame::<PeerMessage>(&forge_frame::<PeerMessage>(&[2, 1, 64, 0], &[])).unwrap_err();
     assert_eq!(error, FrameError::Header(Kind::Peer));
     let bytes = encode(&PeerMessage::Accept {
         view: VIEW,
@@ -268,7 +269,7 @@ fn invalid_node_id_and_batch_are_rejected() {
         coordinator: NodeId(0),
     });
     let header = &bytes[HEAD_LEN..bytes.len() - 1];
-    let error = decode_frame::<PeerMessage>(&forge::<PeerMessage>(header, &[9])).unwrap_err();
+    let error = decode_frame::<PeerMessage>(&forge_frame::<PeerMessage>(header, &[9])).unwrap_err();
     assert_eq!(error, FrameError::Batch);
 }
 
@@ -280,7 +281,7 @@ fn unicast_and_broadcast_encodings_are_equal() {
             length as u64,
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; length]) },
         );
-        let bytes = match encoder.encode_for_one(&request).unwrap() {
+        let bytes = match encoder.encode_for_one_recipient(&request).unwrap() {
             Encoded::Contiguous(slice) => slice.to_vec(),
             Encoded::Chunks(chunks) => chunks.concat(),
         };

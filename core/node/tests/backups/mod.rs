@@ -9,12 +9,12 @@ use iosdb_store::{Operation, Store, encode_list};
 
 const N0: NodeId = NodeId(0);
 
-type Cluster = RamCluster<Store, Syncs>;
+type Cluster = RamCluster<Store, SegmentActionCounter>;
 
 /// Counts the disk actions on the log segments of `N0`.
-struct Syncs(usize);
+struct SegmentActionCounter(usize);
 
-impl StepObserver for Syncs {
+impl StepObserver for SegmentActionCounter {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             if let Output::Disk { action, .. } = output {
@@ -27,7 +27,8 @@ impl StepObserver for Syncs {
 fn cluster() -> Cluster {
     let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { capacity: Some(Capacity::UNLIMITED), scrub_pause: Nanos::ZERO, ..Options::default() };
-    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), Syncs(0));
+    let mut cluster =
+        Cluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), SegmentActionCounter(0));
     cluster.start_all();
     cluster.run_for(Nanos::secs(2));
     cluster
@@ -72,7 +73,7 @@ fn only_the_last_of_many_writes_costs_extra_syncs() {
         assert_eq!(syncs_in(cluster, Nanos::millis(500)), 1, "the seal");
     }
     assert_eq!(syncs_in(cluster, Nanos::secs(5)), 2, "the commit index and its seal");
-    let last = |cluster: &Cluster| cluster.node(N0).unwrap().status().last.0 as usize;
+    let last = |cluster: &Cluster| cluster.node(N0).unwrap().status().last_index.0 as usize;
     let before = last(cluster);
     let syncs = syncs_in(cluster, Nanos::secs(100));
     assert!(syncs > 0 && syncs == 2 * (last(cluster) - before), "{syncs}: each tick and its seal");

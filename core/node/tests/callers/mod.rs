@@ -16,9 +16,9 @@ use iosdb_core::{
 
 /// Records the caller of each write. A caller without a user name may send only the request `public`.
 #[derive(Clone, Debug, Default)]
-struct Recorder(Vec<String>);
+struct CallerRecorder(Vec<String>);
 
-impl Service for Recorder {
+impl Service for CallerRecorder {
     fn apply(&mut self, context: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(context.caller.to_string());
     }
@@ -43,52 +43,52 @@ impl Service for Recorder {
     }
 }
 
-impl Watchable for Recorder {
+impl Watchable for CallerRecorder {
     fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, RequestError> {
         Ok(KeyRange { first: Vec::new(), end: None })
     }
 }
 
-impl Permissions for Recorder {
+impl Permissions for CallerRecorder {
     fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         if caller.user().is_some() || action == Action::Request(b"public") { Ok(()) } else { Err(Denial::NoUser) }
     }
 }
 
-impl Costs for Recorder {}
-impl Timed for Recorder {}
-impl Integrity for Recorder {}
+impl Costs for CallerRecorder {}
+impl Timed for CallerRecorder {}
+impl Integrity for CallerRecorder {}
 
 const FOLLOWER: NodeId = NodeId(1);
 
-fn cluster() -> RamCluster<Recorder> {
+fn cluster() -> RamCluster<CallerRecorder> {
     let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
-    let mut cluster = RamCluster::formatted(Configuration::new(spec).unwrap(), options, Recorder::default(), ());
+    let mut cluster = RamCluster::formatted(Configuration::new(spec).unwrap(), options, CallerRecorder::default(), ());
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     cluster
 }
 
-fn guest() -> Caller {
+fn guest_caller() -> Caller {
     Caller::from_address("10.0.0.7:4100".parse().unwrap())
 }
 
-fn ada() -> Caller {
-    guest().with_user("ada").unwrap().with_program("ios")
+fn ada_caller() -> Caller {
+    guest_caller().with_user("ada").unwrap().with_program("ios")
 }
 
 #[test]
 fn every_member_applies_a_write_with_its_caller() {
     let mut cluster = cluster();
     let session = cluster.register(FOLLOWER);
-    let callers = [ada(), ada(), Caller::ANONYMOUS, guest(), ada()];
+    let callers = [ada_caller(), ada_caller(), Caller::ANONYMOUS, guest_caller(), ada_caller()];
     let write = |(sequence, caller): (u64, &Caller)| {
         let sequence = Sequence(sequence);
         let acked = Sequence(0);
         let payload = Bytes::from_static(b"public");
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Nanos::FOREVER, payload })
-            .by(caller.clone())
+            .with_caller(caller.clone())
     };
     // All writes go into one batch, and a retry by another caller changes nothing.
     for request in (1..).zip(&callers).map(write) {
@@ -96,12 +96,12 @@ fn every_member_applies_a_write_with_its_caller() {
     }
     cluster.finish_iteration(FOLLOWER);
     cluster.run_for(Nanos::secs(1));
-    cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
+    cluster.request(FOLLOWER, write((1, &guest_caller()))).unwrap();
     // The writes of one user leave the fair queue together, so Ada's three writes come first.
     let expected = [0, 1, 4, 2, 3].map(|index| callers[index].to_string());
-    for when in ["first execution", "replayed from the journal"] {
+    for phase in ["first execution", "replayed from the journal"] {
         cluster.run_for(Nanos::secs(3));
-        (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{when}"));
+        (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{phase}"));
         (0..3).for_each(|id| cluster.stop(NodeId(id)));
         cluster.start_all();
     }
@@ -113,21 +113,24 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
     let read = |mode| Body::Read { mode, payload: Bytes::new() };
     let watch = Body::Watch { from: Revision(1), credit: 100, payload: Bytes::new() };
     for body in [read(ReadMode::Leader), read(ReadMode::Stale), watch] {
-        let mut rejection =
-            |caller| match cluster.request(FOLLOWER, ClientRequest::new(1, body.clone()).by(caller)).unwrap() {
-                ClientResponse::Rejected { rejection, .. } => Some(rejection),
-                _ => None,
-            };
-        assert_eq!(rejection(guest()), Some(Rejection::Denied(Denial::NoUser)), "{body:?}");
-        assert_eq!(rejection(ada()), None, "{body:?}");
+        let mut rejection = |caller| match cluster
+            .request(FOLLOWER, ClientRequest::new(1, body.clone()).with_caller(caller))
+            .unwrap()
+        {
+            ClientResponse::Rejected { rejection, .. } => Some(rejection),
+            _ => None,
+        };
+        assert_eq!(rejection(guest_caller()), Some(Rejection::Denied(Denial::NoUser)), "{body:?}");
+        assert_eq!(rejection(ada_caller()), None, "{body:?}");
     }
 }
 
 #[test]
 fn client_cannot_claim_user_or_address() {
     let mut connection_caller = Caller::from_address("192.0.2.1:9".parse().unwrap());
-    for claimed in [ada(), Caller::ANONYMOUS] {
-        let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();
+    for claimed in [ada_caller(), Caller::ANONYMOUS] {
+        let frame =
+            Encoder::default().encode(&ClientRequest::new(1, Body::Members).with_caller(claimed)).unwrap().concat();
         let mut request: ClientRequest = decode_frame(&frame.into()).unwrap();
         request.set_caller(&mut connection_caller);
         // Only the claimed program name is accepted, and the connection keeps that name for its later requests.

@@ -27,7 +27,7 @@ impl StepObserver for Events {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
-                Output::Event(NodeEvent::Resized { .. }) if step.node == N0 => self.entries += 1,
+                Output::Event(NodeEvent::CapacitiesBatch { .. }) if step.node == N0 => self.entries += 1,
                 Output::Fence(fault) => self.fault = Some(fault.clone()),
                 _ => {}
             }
@@ -41,10 +41,10 @@ fn capacity(quota_bytes: u64) -> Option<Capacity> {
 
 /// Three members with a quota of 9000 bytes. `N0` leads.
 fn cluster(snapshot_interval: u64) -> Cluster {
-    let draft = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
+    let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { capacity: capacity(9000), snapshot_interval, ..Options::default() };
     let mut cluster =
-        Cluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Events::default());
+        Cluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), Events::default());
     cluster.start_all();
     cluster.run_for(Nanos::secs(2));
     cluster
@@ -68,7 +68,7 @@ fn put(cluster: &mut Cluster, bytes: usize) {
 }
 
 /// Requests a membership change with `force`. The error is the text of the leader's rejection.
-fn edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
+fn force_edit(cluster: &mut Cluster, edit: &Edit) -> Result<(), String> {
     let leader = cluster.node(N0).unwrap().status().leader.unwrap();
     let change = Box::new(cluster.node(leader).unwrap().membership().edited(edit).unwrap().unwrap());
     let response = cluster.request(leader, ClientRequest::new(1, Admin::ChangeMembers { change, force: true }));
@@ -85,7 +85,7 @@ fn the_quota_follows_a_member_without_an_election_or_idle_writes() {
         assert_eq!((quotas(cluster), cluster.observer.entries), (vec![lowest; 3], entries));
     }
     let status = cluster.node(N0).unwrap().status();
-    assert_eq!((status.view, status.last.0), (view, 3));
+    assert_eq!((status.view, status.last_index.0), (view, 3));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_member_that_is_down_limits_the_cluster_until_it_is_removed() {
         for store in cluster.nodes().map(|node| node.service()) {
             assert!((5000..=6000).contains(&(store.size() + store.history_size())));
         }
-        edit(cluster, &Edit { remove: NodeSet::only(N2), ..Edit::default() }).unwrap();
+        force_edit(cluster, &Edit { remove: NodeSet::only(N2), ..Edit::default() }).unwrap();
         assert_eq!(quotas(cluster), [9000; 2]);
     }
 }
@@ -130,15 +130,15 @@ fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     cluster.options.memory_bytes_max = u64::MAX;
     restart(cluster, N3, 8999);
     let add = Edit { add: NodeSet::only(N3), ..Edit::default() };
-    assert!(edit(cluster, &add).unwrap_err().contains("n3 is too small"));
+    assert!(force_edit(cluster, &add).unwrap_err().contains("n3 is too small"));
     assert_eq!(quotas(cluster), [9000; 4]);
     restart(cluster, N3, 9000);
-    edit(cluster, &add).unwrap();
+    force_edit(cluster, &add).unwrap();
     assert!(cluster.node(N3).unwrap().votes());
 }
 
 /// A cluster with 5000 bytes of data, in which `N2` has restarted with a quota of only 1000 bytes (2000 with history).
-fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Cluster {
+fn cluster_with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Cluster {
     let mut cluster = cluster(snapshot_interval);
     put(&mut cluster, 5000);
     let options = cluster.options.clone();
@@ -152,7 +152,7 @@ fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Clu
 }
 
 /// The members that report that their capacity is ignored when the cluster's quota is chosen.
-fn left_out(cluster: &Cluster) -> Vec<NodeId> {
+fn left_out_members(cluster: &Cluster) -> Vec<NodeId> {
     cluster
         .nodes()
         .map(|node| node.report())
@@ -164,8 +164,8 @@ fn left_out(cluster: &Cluster) -> Vec<NodeId> {
 #[test]
 fn a_small_member_is_left_out_only_while_the_others_hold_quorums_even_if_it_is_down() {
     for snapshot_interval in [0, 2] {
-        let cluster = &mut with_small_member(snapshot_interval, |_| {});
-        assert_eq!((quotas(cluster), left_out(cluster)), (vec![9000; 3], vec![N2]));
+        let cluster = &mut cluster_with_small_member(snapshot_interval, |_| {});
+        assert_eq!((quotas(cluster), left_out_members(cluster)), (vec![9000; 3], vec![N2]));
         cluster.stop(N2);
         for (id, own, lowest) in [(N0, 9000, 9000), (N1, 9000, 9000), (N1, 1500, 1000), (N1, 9000, 9000)] {
             restart(cluster, id, own);
@@ -176,7 +176,7 @@ fn a_small_member_is_left_out_only_while_the_others_hold_quorums_even_if_it_is_d
 
 #[test]
 fn a_small_member_counts_again_below_its_quota_and_growth_does_not_leave_it_out() {
-    let cluster = &mut with_small_member(0, |_| {});
+    let cluster = &mut cluster_with_small_member(0, |_| {});
     for (bytes, quota) in [(1500, 9000), (500, 1000), (1500, 1000)] {
         put(cluster, bytes);
         cluster.run_for(Nanos::secs(1));
@@ -186,8 +186,8 @@ fn a_small_member_counts_again_below_its_quota_and_growth_does_not_leave_it_out(
 
 #[test]
 fn the_setting_of_a_small_member_counts() {
-    let cluster = &mut with_small_member(0, |options| options.capacity.as_mut().unwrap().quota_setting = 7000);
-    assert_eq!((quotas(cluster), left_out(cluster)), (vec![7000; 3], vec![N2]));
+    let cluster = &mut cluster_with_small_member(0, |options| options.capacity.as_mut().unwrap().quota_setting = 7000);
+    assert_eq!((quotas(cluster), left_out_members(cluster)), (vec![7000; 3], vec![N2]));
 }
 
 #[test]
@@ -195,13 +195,13 @@ fn a_small_member_stops_in_time_and_returns_with_its_disk() {
     let limits: [fn(&mut Options); 2] =
         [|options| options.memory_bytes_max = 12_000, |options| options.snapshot_bytes_max = 12_000];
     for limit in limits {
-        let cluster = &mut with_small_member(0, limit);
+        let cluster = &mut cluster_with_small_member(0, limit);
         assert_eq!(cluster.observer.fault, None);
         put(cluster, 10_000);
         cluster.run_for(Nanos::secs(1));
         assert_eq!(cluster.observer.fault.take(), Some(Fault::TooSmall));
         restart(cluster, N2, 9000);
-        assert_eq!((quotas(cluster), left_out(cluster)), (vec![9000; 3], vec![]));
+        assert_eq!((quotas(cluster), left_out_members(cluster)), (vec![9000; 3], vec![]));
         assert!(cluster.node(N2).unwrap().votes() && cluster.observer.fault.is_none());
     }
 }

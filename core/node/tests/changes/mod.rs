@@ -17,7 +17,7 @@ use iosdb_store::Operation;
 
 /// The state of a machine when the change is requested.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum State {
+enum MachineState {
     Up,
     Stopped,
     /// It is running, but partitioned from all others.
@@ -25,23 +25,30 @@ enum State {
     /// The others receive its messages, but it receives nothing and falls behind.
     SendOnly,
 }
-use State::*;
+use MachineState::*;
 
 #[derive(Clone, Debug)]
 struct Case {
     /// The states of the members. The first one is the leader.
-    members: &'static [State],
+    members: &'static [MachineState],
     /// A member that joins with a new data directory. It replaces the member with that id, or is added.
-    joins: Option<(u8, State)>,
-    removes: Option<u8>,
+    joining_member: Option<(u8, MachineState)>,
+    removed_member: Option<u8>,
     /// A member that is not upgraded. If this is set, the change raises the feature level.
-    older: Option<u8>,
+    outdated_member: Option<u8>,
     quorum: QuorumSpec,
     force: bool,
 }
 
-fn base_case(members: &'static [State]) -> Case {
-    Case { members, joins: None, removes: None, older: None, quorum: QuorumSpec::Majority, force: false }
+fn base_case(members: &'static [MachineState]) -> Case {
+    Case {
+        members,
+        joining_member: None,
+        removed_member: None,
+        outdated_member: None,
+        quorum: QuorumSpec::Majority,
+        force: false,
+    }
 }
 
 #[test]
@@ -50,15 +57,15 @@ fn a_change_that_leaves_both_quorums_is_accepted() {
         base_case(&[Up]),
         base_case(&[Up, Up, Partitioned]),
         Case { quorum: QuorumSpec::AllIn, ..base_case(&[Up; 3]) },
-        Case { quorum: QuorumSpec::OneIn, removes: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { quorum: QuorumSpec::OneIn, removed_member: Some(2), ..base_case(&[Up, Up, Stopped]) },
         Case { quorum: QuorumSpec::NonStrictMajority, ..base_case(&[Up, Up, Up, Partitioned]) },
-        Case { removes: Some(1), ..base_case(&[Up; 2]) },
-        Case { joins: Some((3, Up)), removes: Some(1), ..base_case(&[Up; 3]) },
-        Case { joins: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
-        Case { joins: Some((1, Up)), force: true, ..base_case(&[Up]) },
-        Case { joins: Some((5, Up)), force: true, ..base_case(&[Up, Up, Up, Partitioned, Stopped]) },
-        Case { older: Some(2), removes: Some(2), ..base_case(&[Up, Up, Stopped]) },
-        Case { older: Some(2), joins: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
+        Case { removed_member: Some(1), ..base_case(&[Up; 2]) },
+        Case { joining_member: Some((3, Up)), removed_member: Some(1), ..base_case(&[Up; 3]) },
+        Case { joining_member: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
+        Case { joining_member: Some((1, Up)), force: true, ..base_case(&[Up]) },
+        Case { joining_member: Some((5, Up)), force: true, ..base_case(&[Up, Up, Up, Partitioned, Stopped]) },
+        Case { outdated_member: Some(2), removed_member: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { outdated_member: Some(2), joining_member: Some((2, Up)), ..base_case(&[Up, Up, Stopped]) },
     ] {
         check(&case, true);
     }
@@ -69,19 +76,19 @@ fn a_change_that_could_stop_the_cluster_is_rejected() {
     for case in [
         Case { quorum: QuorumSpec::AllIn, force: true, ..base_case(&[Up, Up, Partitioned]) },
         Case { quorum: QuorumSpec::OneIn, ..base_case(&[Up, Up, Stopped]) },
-        Case { removes: Some(1), ..base_case(&[Up, Up, Stopped]) },
-        Case { joins: Some((1, Up)), ..base_case(&[Up]) },
-        Case { joins: Some((3, Up)), ..base_case(&[Up, Up, Partitioned]) },
-        Case { joins: Some((3, SendOnly)), force: true, ..base_case(&[Up; 3]) },
-        Case { joins: Some((3, Stopped)), force: true, ..base_case(&[Up; 3]) },
-        Case { older: Some(2), ..base_case(&[Up, Up, Stopped]) },
-        Case { older: Some(2), removes: Some(2), ..base_case(&[Up; 3]) },
+        Case { removed_member: Some(1), ..base_case(&[Up, Up, Stopped]) },
+        Case { joining_member: Some((1, Up)), ..base_case(&[Up]) },
+        Case { joining_member: Some((3, Up)), ..base_case(&[Up, Up, Partitioned]) },
+        Case { joining_member: Some((3, SendOnly)), force: true, ..base_case(&[Up; 3]) },
+        Case { joining_member: Some((3, Stopped)), force: true, ..base_case(&[Up; 3]) },
+        Case { outdated_member: Some(2), ..base_case(&[Up, Up, Stopped]) },
+        Case { outdated_member: Some(2), removed_member: Some(2), ..base_case(&[Up; 3]) },
     ] {
         check(&case, false);
     }
 }
 
-fn set_state(cluster: &mut Cluster, id: NodeId, state: State) {
+fn set_state(cluster: &mut Cluster, id: NodeId, state: MachineState) {
     let others = (0..=cluster.members.len() as u8).map(NodeId);
     match state {
         Up => {}
@@ -91,16 +98,17 @@ fn set_state(cluster: &mut Cluster, id: NodeId, state: State) {
     }
 }
 
-fn prepare(case: &Case) -> Cluster {
+fn prepare_cluster(case: &Case) -> Cluster {
     let mut cluster = formatted(case.members.len() as u8, options());
     for id in cluster.ids().iter() {
-        cluster.options.level = if case.older == Some(id.0) { NEWEST_FEATURE_LEVEL } else { SYNTHETIC_FEATURE_LEVEL };
+        cluster.options.level =
+            if case.outdated_member == Some(id.0) { NEWEST_FEATURE_LEVEL } else { SYNTHETIC_FEATURE_LEVEL };
         cluster.start(id).unwrap();
     }
     cluster.options.level = SYNTHETIC_FEATURE_LEVEL;
     write(&mut cluster, Operation::put(b"first", b""));
     (0..).zip(case.members).for_each(|(id, state)| set_state(&mut cluster, NodeId(id), *state));
-    if let Some((id, state)) = case.joins {
+    if let Some((id, state)) = case.joining_member {
         run_timeouts(&mut cluster, 1);
         join(&mut cluster, NodeId(id));
         run_timeouts(&mut cluster, 1);
@@ -116,20 +124,20 @@ fn prepare(case: &Case) -> Cluster {
 /// without the new ones unless the change was forced.
 fn check(case: &Case, is_safe: bool) {
     println!("{case:?}");
-    let cluster = &mut prepare(case);
+    let cluster = &mut prepare_cluster(case);
     let old = cluster.configuration.quorums().members();
-    let joined: NodeSet = case.joins.iter().map(|(id, _)| NodeId(*id)).collect();
+    let joined: NodeSet = case.joining_member.iter().map(|(id, _)| NodeId(*id)).collect();
     let edit = Edit {
         add: joined.difference(old),
         replace: joined.intersection(old),
-        remove: case.removes.into_iter().map(NodeId).collect(),
+        remove: case.removed_member.into_iter().map(NodeId).collect(),
         settings: vec![Setting::Quorum(case.quorum.clone()), Setting::Window(2)],
-        level: if case.older.is_some() { SYNTHETIC_FEATURE_LEVEL } else { NEWEST_FEATURE_LEVEL },
+        level: if case.outdated_member.is_some() { SYNTHETIC_FEATURE_LEVEL } else { NEWEST_FEATURE_LEVEL },
         ..Edit::default()
     };
     let members = old.union(joined).difference(edit.remove);
     let Ok(Some(change)) = leader(cluster).membership().edited(&edit) else {
-        return assert!(matches!(case.joins, Some((_, Stopped))), "a valid edit yields no change");
+        return assert!(matches!(case.joining_member, Some((_, Stopped))), "a valid edit yields no change");
     };
     let quorum = case.quorum.clone();
     let unchanged = cluster.configuration.spec().clone();

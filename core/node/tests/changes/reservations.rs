@@ -22,7 +22,7 @@ fn a_promotion_removes_the_reservation() {
     let cluster = &mut reserve_and_join(3, false, true, 20);
     let new = NodeId(3);
     check(cluster, cluster.ids().without(new), true);
-    change(cluster, &Edit { add: NodeSet::only(new), ..Edit::default() });
+    force_change(cluster, &Edit { add: NodeSet::only(new), ..Edit::default() });
     check(cluster, cluster.ids(), false);
 }
 
@@ -31,7 +31,7 @@ fn a_learner_at_another_address_gets_no_vote_and_stops_when_its_reservation_is_c
     let cluster = &mut reserve_and_join(2, true, false, 30);
     let new = NodeId(2);
     check(cluster, cluster.ids().without(new), true);
-    change(cluster, &Edit { remove: NodeSet::only(new), ..Edit::default() });
+    force_change(cluster, &Edit { remove: NodeSet::only(new), ..Edit::default() });
     run_timeouts(cluster, 2);
     assert!(matches!(cluster.observer.faults[..], [(id, Fault::Removed { .. })] if id == new));
     check(cluster, cluster.ids().without(new), false);
@@ -51,8 +51,8 @@ fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) 
         promotes,
         role: iosdb_core::ConfiguredRole::Voter,
     };
-    change(&mut cluster, &Edit { reserve: [(new, reservation.clone())].into(), ..Edit::default() });
-    change(&mut cluster, &Edit { settings: vec![Setting::Window(4)], ..Edit::default() });
+    force_change(&mut cluster, &Edit { reserve: [(new, reservation.clone())].into(), ..Edit::default() });
+    force_change(&mut cluster, &Edit { settings: vec![Setting::Window(4)], ..Edit::default() });
     copy_snapshot(&mut cluster);
     restart(&mut cluster, members);
     check(&mut cluster, members, true);
@@ -87,7 +87,7 @@ fn restart(cluster: &mut Cluster, ids: NodeSet) {
     }
 }
 
-fn change(cluster: &mut Cluster, edit: &Edit) {
+fn force_change(cluster: &mut Cluster, edit: &Edit) {
     let change = Box::new(leader(cluster).membership().edited(edit).unwrap().unwrap());
     let response = send_request(cluster, Admin::ChangeMembers { change, force: true });
     assert!(matches!(response, ClientResponse::Done { .. }), "{response}");

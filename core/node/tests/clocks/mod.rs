@@ -21,15 +21,15 @@ const MONTH: i64 = 30 * 86_400;
 struct Clocks {
     cluster: Cluster,
     /// The error of each member's clock, in seconds.
-    errors: Vec<i64>,
+    clock_errors: Vec<i64>,
     /// True times, and the revision at each.
-    truth: Vec<(UnixTime, Revision)>,
+    true_revision_times: Vec<(UnixTime, Revision)>,
 }
 
 impl Clocks {
     fn new(members: u8, error: i64) -> Self {
         let cluster = formatted(members, options());
-        let mut clocks = Self { cluster, errors: vec![error; members.into()], truth: Vec::new() };
+        let mut clocks = Self { cluster, clock_errors: vec![error; members.into()], true_revision_times: Vec::new() };
         clocks.cluster.ids().iter().for_each(|id| clocks.restart(id));
         clocks.write();
         clocks
@@ -39,8 +39,8 @@ impl Clocks {
         UnixTime::from_nanos(START.0 + self.cluster.now.0)
     }
 
-    fn set_time_of_day(&mut self, id: NodeId) {
-        let error = self.errors[usize::from(id.0)] * 1_000_000_000;
+    fn set_wall_clock_time(&mut self, id: NodeId) {
+        let error = self.clock_errors[usize::from(id.0)] * 1_000_000_000;
         let unix_ns = (START.0 + self.cluster.now.0).saturating_add_signed(error);
         self.cluster.step(id, Input::TimeOfDay { unix_ns });
     }
@@ -48,28 +48,28 @@ impl Clocks {
     fn restart(&mut self, id: NodeId) {
         self.cluster.stop(id);
         self.cluster.start(id).unwrap();
-        self.set_time_of_day(id);
+        self.set_wall_clock_time(id);
     }
 
-    fn wait(&mut self) {
+    fn run_for_margin(&mut self) {
         for _ in 0..MARGIN_STEPS {
             self.cluster.run_for(STEP);
-            self.cluster.ids().iter().for_each(|id| self.set_time_of_day(id));
+            self.cluster.ids().iter().for_each(|id| self.set_wall_clock_time(id));
         }
     }
 
     fn write(&mut self) {
         assert!((0..40).any(|_| {
-            self.wait();
+            self.run_for_margin();
             self.cluster.nodes().any(|node| node.status().role == ReportedRole::Leader)
         }));
         let revision = write(&mut self.cluster, Operation::put(b"key", b""));
-        self.wait();
-        self.truth.push((self.true_time(), revision));
+        self.run_for_margin();
+        self.true_revision_times.push((self.true_time(), revision));
     }
 
     fn check_responses(&mut self, must_respond: bool) {
-        for &(time, revision) in &self.truth {
+        for &(time, revision) in &self.true_revision_times {
             let mut reply = Vec::new();
             leader(&mut self.cluster).service().query(&payload(Operation::RevisionAt { time }), &mut reply);
             match Reply::decode(&reply) {
@@ -102,7 +102,7 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
         let must_respond = is_minority || !restarts;
         let mut backup_time = UnixTime::UNKNOWN;
         for error in [error, 0] {
-            clocks.errors[..usize::from(wrong)].fill(error);
+            clocks.clock_errors[..usize::from(wrong)].fill(error);
             if restarts {
                 clocks.restart(N0);
             }
@@ -129,7 +129,7 @@ fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
 fn clocks_that_were_wrong_from_the_start_are_trusted_an_hour_after_their_correction() {
     for (members, error) in [(1, 45), (3, -45)] {
         let clocks = &mut Clocks::new(members, error);
-        clocks.errors.fill(0);
+        clocks.clock_errors.fill(0);
         (0..2).for_each(|_| clocks.write());
         // The hour passes while all members are down, which costs no steps.
         clocks.cluster.ids().iter().for_each(|id| clocks.cluster.stop(id));
@@ -137,7 +137,7 @@ fn clocks_that_were_wrong_from_the_start_are_trusted_an_hour_after_their_correct
         clocks.cluster.ids().iter().for_each(|id| clocks.restart(id));
         clocks.write();
         clocks.check_responses(false);
-        clocks.truth.clear();
+        clocks.true_revision_times.clear();
         (0..2).for_each(|_| clocks.write());
         clocks.check_responses(true);
     }

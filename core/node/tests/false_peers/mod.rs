@@ -204,7 +204,7 @@ fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeI
         pick(rng, &[random_proposal, next_proposal.clone(), (to.view, next, Batch::noop())]);
     let other_view = View { round: near(rng, to.view.round), node: from };
     let [view, promised] = [(); 2].map(|()| pick(rng, &[to.view, to.view, to.view, proposal_view, other_view]));
-    let bases = [(); 3].map(|()| pick(rng, &[proposal_index, proposal_index, to.commit_index, to.last]));
+    let bases = [(); 3].map(|()| pick(rng, &[proposal_index, proposal_index, to.commit_index, to.last_index]));
     let [index, high, low] = bases.map(|base| Index(near(rng, base.0)));
     let [compacted_through, lost_through] = [(); 2].map(|()| pick(rng, &[Index(0), Index(0), Index(0), low]));
     let commit_index = pick(rng, &[Index(0), Index(0), low, low.plus(9)]);
@@ -219,7 +219,7 @@ fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeI
     ) {
         (_, Some(&M::Fetch { nonce, .. })) => {
             let entries = vec![(index, batch), (high, pick(rng, proposals).2)];
-            M::Entries { nonce, leading: Some(Box::new((view, low))), entries }
+            M::Entries { nonce, leader_state: Some(Box::new((view, low))), entries }
         }
         (_, Some(&M::Prepare { view, from, .. })) => {
             let (accepted, omitted) =
@@ -234,7 +234,9 @@ fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeI
                 Promise { view, from, to: end, end, compacted_through, commit_index, lost_through, entries }.into(),
             )
         }
-        (_, Some(&M::HighWaterAsk { nonce, .. })) => M::HighWater { nonce, high, commit_index, view, prefix },
+        (_, Some(&M::HighWaterAsk { nonce, .. })) => {
+            M::HighWater { nonce, highest_index: high, commit_index, view, prefix }
+        }
         (..4, _) => M::Accept { view, index, batch, commit_index, coordinator: from },
         (4, _) => M::Delegate { view, index, batch, commit_index },
         (5, _) => M::Prepare { view, from: index, prefix },
@@ -256,7 +258,8 @@ fn forge_message(rng: &mut TestRng, cluster: &Cluster, kinds: &[u8], from: NodeI
 fn largest_commit_index_causes_no_panic_in_a_quorum_read() {
     let leader = NodeId(0);
     let follower = NodeId(1);
-    let mut cluster = crate::fixture::formatted::<RamDisk>(3, Options { participant_read: true, ..crate::fixture::options() });
+    let mut cluster =
+        crate::fixture::formatted::<RamDisk>(3, Options { participant_read: true, ..crate::fixture::options() });
     cluster.start_all();
     assert!(cluster.elect(leader));
     cluster.run_for(Nanos::secs(1));

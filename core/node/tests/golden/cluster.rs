@@ -127,7 +127,7 @@ impl Cluster {
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
         ram.queues_hellos = manual_hello;
-        ram.loses_pings = true;
+        ram.drops_pings = true;
         let mut cluster = Self {
             ram,
             held_messages: Vec::new(),
@@ -172,11 +172,11 @@ impl Cluster {
 
     /// Formats an empty directory. If `bootstrapped` is given, it describes a running cluster that the member will
     /// join.
-    pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
+    pub fn format(&mut self, id: NodeId, directory_id: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
-            Some(bootstrapped) => journal::format_to_join(id, nonce, &self.configuration, bootstrapped)
+            Some(bootstrapped) => journal::format_to_join(id, directory_id, &self.configuration, bootstrapped)
                 .expect("the bootstrap data belongs to this cluster"),
-            None => journal::format(id, DataDirectoryId(nonce), &self.configuration),
+            None => journal::format(id, DataDirectoryId(directory_id), &self.configuration),
         };
         self.replace_disk(id, actions);
     }
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Gives a node an input about the client's connection.
-    pub fn connection_event(&mut self, id: NodeId, input: impl FnOnce(ConnectionId) -> Input) {
+    pub fn send_connection_input(&mut self, id: NodeId, input: impl FnOnce(ConnectionId) -> Input) {
         self.ram.step(id, input(self.client));
     }
 
@@ -215,7 +215,7 @@ impl Cluster {
     pub fn sync(&mut self, id: NodeId, failure: Option<DiskError>) -> bool {
         let Ok(member) = self.member(id) else { return false };
         let completion = match failure {
-            None => self.perform_disk(id),
+            None => self.perform_disk_operation(id),
             Some(error) => {
                 member.pending.pop_front().map(|(op, _)| Input::Disk { op, result: DiskResult::Failed(error) })
             }

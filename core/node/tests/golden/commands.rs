@@ -92,24 +92,25 @@ fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
         "elect" => elect(cluster, node()?),
         "register" | "keep-alive" | "close" => send_session_request(cluster, name, node()?),
         "change" if tokens.get(2) == Some(&"again") => send_last_change(cluster, node()?),
-        "change" => change(cluster, node()?, &tokens[2..]),
+        "change" => request_change(cluster, node()?, &tokens[2..]),
         "transfer" => transfer_leadership(cluster, node()?, tokens.get(2).copied()),
         "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &tokens[2..], Sequence(0)),
         "participant" | "stale" => send_read(cluster, node()?, name, tokens.get(2..).unwrap_or(&[])),
         "pretend" => send_as_read(cluster, node()?, argument(2)?, &tokens[3..].join(" ")),
         "again" => repeat_write(cluster, node()?, tokens.get(2).copied()),
-        "fill" => fill(cluster, node()?, number(argument(2)?)?),
-        "burst" => burst(cluster, node()?, number(argument(2)?)?),
+        "fill" => put_many_keys(cluster, node()?, parse_number(argument(2)?)?),
+        "burst" => send_write_burst(cluster, node()?, parse_number(argument(2)?)?),
         "full" | "open" => {
-            cluster.connection_event(node()?, |connection| Input::FlowControl { connection, open: name == "open" });
+            cluster
+                .send_connection_input(node()?, |connection| Input::FlowControl { connection, open: name == "open" });
             Ok(())
         }
         "hang-up" => {
-            cluster.connection_event(node()?, |connection| Input::ClientClosed { connection });
+            cluster.send_connection_input(node()?, |connection| Input::ClientClosed { connection });
             Ok(())
         }
         "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &tokens[1..]),
-        "inquire" => inquire(cluster, node()?),
+        "inquire" => send_inquiry(cluster, node()?),
         "transferring" => report_bulk_transfer(cluster, argument(1)?),
         "release" => {
             let held = std::mem::take(&mut cluster.held_messages);
@@ -118,11 +119,11 @@ fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
         }
         "settle" => with_hidden_sends(cluster, |cluster| cluster.settle()),
         "run" => {
-            let run_time = duration(argument(1)?)?;
+            let run_time = parse_duration(argument(1)?)?;
             with_hidden_sends(cluster, |cluster| cluster.run_for(run_time))
         }
         "time" => {
-            let until = cluster.now + duration(argument(1)?)?;
+            let until = cluster.now + parse_duration(argument(1)?)?;
             let listed = tokens[2..].iter().map(|token| parse_node(token)).collect::<Result<NodeSet, _>>()?;
             let nodes = if listed.is_empty() { cluster.ids() } else { listed };
             cluster.fire_timers(until, nodes);
@@ -132,7 +133,7 @@ fn run_command(cluster: &mut Cluster, tokens: &[&str]) -> Result<(), String> {
             let id = node()?;
             if cluster.wake(id) { Ok(()) } else { Err(format!("{id} is down, or has no deadline")) }
         }
-        "cut" => cut(cluster, argument(1)?),
+        "cut" => cut_links(cluster, argument(1)?),
         "heal" => {
             cluster.cuts.clear();
             Ok(())
@@ -170,7 +171,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Re
         }
         "sync" => {
             let id = id()?;
-            let count = tokens.get(2).map_or(Ok(u64::MAX), |count| number(count))?;
+            let count = tokens.get(2).map_or(Ok(u64::MAX), |count| parse_number(count))?;
             let done = (0..count).take_while(|_| cluster.sync(id, None)).count();
             if done == 0 { Err(format!("{id}'s disk has no pending operation")) } else { Ok(()) }
         }
@@ -184,7 +185,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Re
             Ok(())
         }
         "complete" => {
-            let op = number(argument(2)?.trim_start_matches("op"))?;
+            let op = parse_number(argument(2)?.trim_start_matches("op"))?;
             cluster.step(id()?, Input::Disk { op: OpId(op), result: DiskResult::Done });
             Ok(())
         }
@@ -193,11 +194,11 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Re
             cluster.node(id)?;
             cluster.stop(id);
             let RamMember { disk, pending, .. } = cluster.member(id)?;
-            disk.process_died(pending.drain(..).map(|(_, action)| action));
+            disk.crash_process(pending.drain(..).map(|(_, action)| action));
             match &tokens[2..] {
                 [] => {}
-                ["power"] => disk.power_lost(false),
-                ["power", "torn"] => disk.power_lost(true),
+                ["power"] => disk.lose_power(false),
+                ["power", "torn"] => disk.lose_power(true),
                 other => return Err(format!("unknown kind of crash: {other:?}")),
             }
             Ok(())
@@ -210,9 +211,9 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Re
         "rot" => {
             let disk = &mut cluster.member(id()?)?.disk;
             match argument(2)? {
-                "identity" => disk.corrupt_identity(number(argument(3)?)?),
+                "identity" => disk.corrupt_identity(parse_number(argument(3)?)?),
                 "snapshot" => disk.corrupt_snapshot(),
-                index => disk.corrupt_record(Index(number(index)?), argument(3)?),
+                index => disk.corrupt_record(Index(parse_number(index)?), argument(3)?),
             }
         }
         "copy" => {
@@ -222,7 +223,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, tokens: &[&str]) -> Re
         "backup" => backup::back_up(cluster, id()?),
         "restore" => backup::restore(cluster, id()?),
         "time-of-day" => {
-            cluster.step(id()?, Input::TimeOfDay { unix_ns: number(argument(2)?)? * 1_000_000_000 });
+            cluster.step(id()?, Input::TimeOfDay { unix_ns: parse_number(argument(2)?)? * 1_000_000_000 });
             Ok(())
         }
         "seal" => recover::seal(cluster, id()?),
@@ -244,7 +245,7 @@ fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<()
         cluster.format(id, u128::from(id.0) + 101, bootstrapped);
         return Ok(());
     }
-    let had_copy = cluster.member(id)?.disk.put_back();
+    let had_copy = cluster.member(id)?.disk.restore_copy();
     if had_copy { Ok(()) } else { Err(format!("{id} was never copied")) }
 }
 
@@ -255,11 +256,11 @@ pub fn parse_node(token: &str) -> Result<NodeId, String> {
     id.map(NodeId).ok_or(format!("`{token}` is not a node"))
 }
 
-fn number(token: &str) -> Result<u64, String> {
+fn parse_number(token: &str) -> Result<u64, String> {
     token.parse().map_err(|_| format!("`{token}` is not a number"))
 }
 
-fn duration(token: &str) -> Result<Nanos, String> {
+fn parse_duration(token: &str) -> Result<Nanos, String> {
     token.trim_start_matches('+').parse::<Nanos>().map_err(|error| error.to_string())
 }
 
@@ -295,17 +296,17 @@ fn transfer_leadership(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> R
     Ok(())
 }
 
-fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
+fn request_change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
     let mut edit = Edit::default();
     let mut force = false;
     for argument in settings {
         let invalid = || format!("`{argument}` has an invalid value");
         match argument.split_once('=') {
-            Some(("window", value)) => edit.settings.push(Setting::Window(number(value)?)),
+            Some(("window", value)) => edit.settings.push(Setting::Window(parse_number(value)?)),
             Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| invalid())?)),
             Some(("lease", "off")) => edit.settings.push(Setting::Lease(None)),
             Some(("lease", value)) => edit.settings.push(Setting::Lease(Some(value.parse().map_err(|_| invalid())?))),
-            Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(duration(value)?)),
+            Some(("ttl", value)) => edit.settings.push(Setting::SessionTtl(parse_duration(value)?)),
             Some(("disk", member)) => _ = edit.replace.insert(parse_node(member)?),
             Some(("add", member)) => _ = edit.add.insert(parse_node(member)?),
             Some(("remove", member)) => _ = edit.remove.insert(parse_node(member)?),
@@ -317,8 +318,9 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
     let mut membership = cluster.node(id)?.membership();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
         // This is the id that `replace_directory` gives to a new data directory.
-        let nonce = DataDirectoryId(u128::from(learner.0) + 101);
-        let entry = MembershipEntry { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
+        let directory_id = DataDirectoryId(u128::from(learner.0) + 101);
+        let entry =
+            MembershipEntry { nonce: directory_id, addresses: Addresses::default(), silent: None, commit_index: None };
         membership.learners.insert(learner, entry);
     }
     let change = match membership.edited(&edit) {
@@ -349,7 +351,7 @@ fn request(
 ) -> Result<(), String> {
     cluster.node(id)?;
     let (timeout, arguments) = match arguments.split_last() {
-        Some((last, rest)) if last.starts_with("timeout=") => (duration(&last["timeout=".len()..])?, rest),
+        Some((last, rest)) if last.starts_with("timeout=") => (parse_duration(&last["timeout=".len()..])?, rest),
         _ => (Nanos::FOREVER, arguments),
     };
     let line = [&[command], arguments].concat().join(" ");
@@ -406,7 +408,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
     else {
         return Err("there was no write".to_string());
     };
-    let acked = acked.and_then(|token| token.strip_prefix("acked=")).map_or(Ok(0), number)?;
+    let acked = acked.and_then(|token| token.strip_prefix("acked=")).map_or(Ok(0), parse_number)?;
     cluster.send_request(
         id,
         ClientRequest::new(
@@ -417,7 +419,7 @@ fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Resul
     Ok(())
 }
 
-fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
+fn send_inquiry(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
     let request = cluster.last_write.as_ref().ok_or("there was no write")?.key();
     cluster.send_request(id, ClientRequest::new(0, Body::Inquire { request }));
@@ -434,7 +436,7 @@ fn report_bulk_transfer(cluster: &mut Cluster, link: &str) -> Result<(), String>
 }
 
 /// Sends many writes. Each acknowledges the earlier ones, so that the session's window does not fill up.
-fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
+fn send_write_burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
     for value in 0..count {
         let acked = Sequence(cluster.observer.sequence);
         request(cluster, id, "put", &["k", &value.to_string()], acked)?;
@@ -442,7 +444,7 @@ fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn fill(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
+fn put_many_keys(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
     let puts: Vec<_> = (0..count).map(|key| format!("k{key} v")).collect();
     request(cluster, id, "put", &[&puts.join("; put ")], Sequence(0))
 }
@@ -507,7 +509,7 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
+fn cut_links(cluster: &mut Cluster, target: &str) -> Result<(), String> {
     if target.contains('>') {
         let (from, to) = parse_direction(target)?;
         cluster.cuts.insert((from.ok_or("the sender must be one node")?, to.ok_or("the receiver must be one node")?));
@@ -542,9 +544,9 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
     let status = node.status();
     let leader = status.leader.map_or("nobody".to_string(), |leader| leader.to_string());
     let mut line = format!("{id} {} leader={leader} promised={}", status.role, status.view);
-    line += &format!(" commit={} applied={} last={}", status.commit_index, status.applied, status.last);
-    if status.unknown > 0 {
-        line += &format!(" unknown={}", status.unknown);
+    line += &format!(" commit={} applied={} last={}", status.commit_index, status.applied, status.last_index);
+    if status.unreadable_entries > 0 {
+        line += &format!(" unknown={}", status.unreadable_entries);
     }
     if status.log_incomplete {
         line += " incomplete";

@@ -17,20 +17,20 @@ names!(EVENTS, NodeEvent {
     Opened { .. }, Bootstrapped { .. }, Verified { .. }, LinkRejected { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
-    ReadQueued { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },
+    ReadQueued { .. }, Repaired { .. }, LogRepaired {}, Fetching { .. }, Retransmitted { .. },
     ForwardQueued { .. }, ForwardProposed { .. }, Widened { .. }, Reassigned { .. }, QuorumReadConfirmed { .. },
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, BatchUnreadable { .. },
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Entered { .. }, ReadIndexServed { .. }, DiskFull { .. }, Slow { .. }, Shed {},
-    Admin { .. }, LimitReached(..), Timed { .. }
+    Admin { .. }, LimitReached(..), TimeOfDayBatch { .. }
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.
     Audit, AuditedRead, Denied,
     // The simulator checks the scrubber.
     Corrupted,
     // The tests in `core/node/tests/capacities/` count this one.
-    Resized,
+    CapacitiesBatch,
     // `scenarios/roles/` has the handovers.
     HandingOver,
     // A quarantine after a copied disk needs the simulator's machines, so the simulator checks it.
@@ -44,7 +44,7 @@ names!(REASONS, Ignored {
 
 /// The names of the trace events and `Ignored` reasons that no node reports in any script. `text` is the concatenation
 /// of all scripts.
-pub fn missing(text: &str) -> Vec<String> {
+pub fn unreported_events(text: &str) -> Vec<String> {
     let events: Vec<&str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("    n"))

@@ -55,13 +55,13 @@ impl Disk {
     }
 
     /// Simulates the death of the process. Its unsynced writes stay readable.
-    pub fn process_died(&mut self, unsynced: impl IntoIterator<Item = DiskAction>) {
+    pub fn crash_process(&mut self, unsynced: impl IntoIterator<Item = DiskAction>) {
         self.unsynced_writes.extend(unsynced);
     }
 
     /// Simulates a power failure after the process has died. Unsynced writes are lost; with `torn`, the first half of
     /// each survives.
-    pub fn power_lost(&mut self, torn: bool) {
+    pub fn lose_power(&mut self, torn: bool) {
         let lost = std::mem::take(&mut self.unsynced_writes);
         for action in lost.into_iter().filter(|_| torn) {
             if let DiskAction::Write { file, writes } = action {
@@ -86,7 +86,7 @@ impl Disk {
     }
 
     /// Replaces the directory by the copy. Returns false if there is none.
-    pub fn put_back(&mut self) -> bool {
+    pub fn restore_copy(&mut self) -> bool {
         let Some(copy) = self.copy.clone() else { return false };
         self.durable = copy;
         self.unsynced_writes.clear();
@@ -105,25 +105,25 @@ impl Disk {
         let is_slot =
             |fact: &Fact| matches!(fact, Fact::Slot { index: found, digest, .. } if *found == index && digest.0 != 0);
         match part {
-            "body" => self.flip_in_newest(is_record, RECORD_HEADER_BYTES),
-            "header" => self.flip_in_newest(is_record, 20),
-            "slot" => self.flip_in_newest(is_slot, 20),
-            "header+slot" => self.flip_in_newest(is_record, 20).and_then(|()| self.flip_in_newest(is_slot, 20)),
+            "body" => self.flip_bit_in_newest(is_record, RECORD_HEADER_BYTES),
+            "header" => self.flip_bit_in_newest(is_record, 20),
+            "slot" => self.flip_bit_in_newest(is_slot, 20),
+            "header+slot" => self.flip_bit_in_newest(is_record, 20).and_then(|()| self.flip_bit_in_newest(is_slot, 20)),
             _ => Err(format!("a record has a body, a header and a slot, but no `{part}`")),
         }
     }
 
-    fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, offset_in_extent: u64) -> Result<(), String> {
+    fn flip_bit_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, offset_in_extent: u64) -> Result<(), String> {
         let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
         let Some((file, extent)) = found else { return Err("no such record is durable".to_string()) };
         let file = *file;
         let offset = extent.offset + offset_in_extent;
-        self.flip(file, offset)
+        self.flip_bit(file, offset)
     }
 
     /// Flips a bit in each of the first `count` slots of the identity file. These are not the id slots of records.
     pub fn corrupt_identity(&mut self, count: u64) -> Result<(), String> {
-        (0..count).try_for_each(|slot| self.flip(FileId::Identity, slot * IDENTITY_SLOT_BYTES + 20))
+        (0..count).try_for_each(|slot| self.flip_bit(FileId::Identity, slot * IDENTITY_SLOT_BYTES + 20))
     }
 
     /// Flips a bit in the first block of the newest snapshot.
@@ -131,10 +131,10 @@ impl Disk {
         let files = self.durable.files().map_err(|error| error.to_string())?;
         let newest = files.iter().rev().find(|(file, _)| matches!(file, FileId::Snapshot(_)));
         let (file, _) = newest.ok_or("there is no snapshot")?;
-        self.flip(*file, IDENTITY_SLOT_BYTES + 40)
+        self.flip_bit(*file, IDENTITY_SLOT_BYTES + 40)
     }
 
-    fn flip(&mut self, file: FileId, offset: u64) -> Result<(), String> {
+    fn flip_bit(&mut self, file: FileId, offset: u64) -> Result<(), String> {
         let byte = self.durable.read(file, offset, 1).map_err(|error| error.to_string())?[0];
         let corruption = DiskAction::Write { file, writes: vec![(offset, vec![byte ^ 1].into())] };
         match self.durable.perform(&corruption) {

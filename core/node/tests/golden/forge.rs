@@ -104,9 +104,9 @@ pub fn message(tokens: &[&str]) -> Result<PeerMessage, String> {
             addresses: Addresses::default(),
         })),
         "Refused" => PeerMessage::Refused {
-            nonce: DataDirectoryId(u128::from(tokens.number("nonce"))),
+            directory_id: DataDirectoryId(u128::from(tokens.number("nonce"))),
             incarnation,
-            why: LinkRejection::Disk,
+            reason: LinkRejection::Disk,
         },
         kind => return message_with_nonce(kind, &tokens),
     })
@@ -125,7 +125,7 @@ fn message_with_nonce(kind: &str, tokens: &Tokens) -> Result<PeerMessage, String
             let chunks = tokens.number("pieces").max(1) as u8;
             PeerMessage::Fetch { nonce, from, to, chunks, prefix: Default::default() }
         }
-        "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
+        "Entries" => PeerMessage::Entries { nonce, leader_state: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce, prefix: Default::default() },
         "ReadIndexAsk" => PeerMessage::ReadIndexAsk { nonce, promised: view?, prefix: Default::default() },
         "ReadIndex" => PeerMessage::ReadIndex {
@@ -137,7 +137,13 @@ fn message_with_nonce(kind: &str, tokens: &Tokens) -> Result<PeerMessage, String
         "HighWater" => {
             let high = tokens.index("high");
             let commit_index = tokens.index("commit");
-            PeerMessage::HighWater { nonce, high, commit_index, view: tokens.promised(), prefix: Default::default() }
+            PeerMessage::HighWater {
+                nonce,
+                highest_index: high,
+                commit_index,
+                view: tokens.promised(),
+                prefix: Default::default(),
+            }
         }
         "Forward" => {
             let timeouts = vec![0; tokens.number("timeouts") as usize];

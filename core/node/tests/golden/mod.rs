@@ -66,5 +66,5 @@ fn invalid_script_reports_line_and_error() {
 #[test]
 fn scripts_cover_every_trace_event_and_every_reason_to_ignore_an_input() {
     let text: String = scripts().iter().map(|path| fs::read_to_string(path).expect("a readable script")).collect();
-    assert_eq!(coverage::missing(&text), Vec::<String>::new());
+    assert_eq!(coverage::unreported_events(&text), Vec::<String>::new());
 }

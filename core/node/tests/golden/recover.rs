@@ -44,7 +44,7 @@ pub fn recover(cluster: &mut Cluster, arguments: &[&str]) -> Result<(), String> 
         }
     }
     execute_and_show(cluster, &mut recovery);
-    let missing = recovery.missing();
+    let missing = recovery.missing_voters();
     if !lost.is_empty() || arguments.contains(&"accept-loss") {
         recovery.declare_lost(lost);
         cluster.show(format!("without {lost}:"));

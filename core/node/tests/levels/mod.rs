@@ -55,7 +55,7 @@ fn request(cluster: &mut Cluster, change: &Change) -> Result<(), String> {
 
 /// If this action writes to the identity file, returns the feature level that it records. That file holds copies of one
 /// record in fixed-size slots, and the feature level is the last byte of the record.
-fn level_of(action: &DiskAction) -> Option<u32> {
+fn recorded_feature_level(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;
     let length = u32::from_le_bytes(slot[12..16].try_into().unwrap()) as usize;
@@ -92,7 +92,13 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
         assert!(reason.contains(&format!("{old} runs a version that is too old")), "{reason}");
     }
     restart(cluster, N1, NEW).unwrap();
-    assert!(!cluster.observer.0.iter().any(|action| writes_to_log(action, &batch) || level_of(action) == Some(NEW)));
+    assert!(
+        !cluster
+            .observer
+            .0
+            .iter()
+            .any(|action| writes_to_log(action, &batch) || recorded_feature_level(action) == Some(NEW))
+    );
 
     // The identity file is updated in two halves. Both record the new feature level before the change is written to the
     // log.
@@ -100,7 +106,7 @@ fn a_member_can_be_downgraded_until_the_level_is_raised() {
     cluster.run_for(Nanos::secs(2));
     let written = &cluster.observer.0;
     let position = written.iter().position(|action| writes_to_log(action, &batch)).expect("the change is written");
-    assert_eq!(written[..position].iter().filter(|action| level_of(action) == Some(NEW)).count(), 2);
+    assert_eq!(written[..position].iter().filter(|action| recorded_feature_level(action) == Some(NEW)).count(), 2);
     assert_eq!(restart(cluster, N1, OLD), Err(OpenError::FeatureLevel(NEW)));
 
     // On an empty disk, an old binary gets no link to the leader. A new binary learns the feature level from a

@@ -27,7 +27,7 @@ fn addresses(id: NodeId) -> Addresses {
     Addresses { peer: Some(format!("{id}:1")), name: Some(id.to_string()), ..Addresses::default() }
 }
 
-fn cluster_and_call(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
+fn cluster_and_handshake(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
     let mut cluster = RamCluster::new(size, Store::default());
     cluster.options.addresses = cluster.ids().iter().map(|id| (id, addresses(id))).collect();
     cluster.stop(N0);
@@ -48,69 +48,72 @@ fn cluster_and_call(size: u8) -> (RamCluster<Store>, IncomingHandshake) {
     (cluster, IncomingHandshake { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
 }
 
-fn quarantines(cluster: &RamCluster<Store>, call: &IncomingHandshake) -> bool {
-    let mut gate = Gate::new(call.metadata.clone());
-    assert!(!gate.admits(cluster.node(N0).unwrap(), call.now, &call.other, call.dialed, &|_| call.is_certified));
+fn causes_quarantine(cluster: &RamCluster<Store>, incoming: &IncomingHandshake) -> bool {
+    let mut gate = Gate::new(incoming.metadata.clone());
+    assert!(
+        !gate.admits(cluster.node(N0).unwrap(), incoming.now, &incoming.other, incoming.dialed, &|_| incoming
+            .is_certified)
+    );
     gate.metadata.quarantine.is_some()
 }
 
 /// Asserts that `call` causes a quarantine, and that each of `changes` alone prevents it.
-fn assert_needs_all(cluster: &RamCluster<Store>, call: &IncomingHandshake, changes: &[Change]) {
-    assert!(quarantines(cluster, call));
+fn assert_needs_all(cluster: &RamCluster<Store>, incoming: &IncomingHandshake, changes: &[Change]) {
+    assert!(causes_quarantine(cluster, incoming));
     let common: [Change; 3] = [
-        ("another host's certificate", |call| call.is_certified = false),
-        ("an operator has resumed", |call| call.metadata.dismissed = call.other.cluster),
-        ("unprintable", |call| call.other.addresses.name = Some("\x1b".into())),
+        ("another host's certificate", |incoming| incoming.is_certified = false),
+        ("an operator has resumed", |incoming| incoming.metadata.dismissed = incoming.other.cluster),
+        ("unprintable", |incoming| incoming.other.addresses.name = Some("\x1b".into())),
     ];
     for (name, change) in changes.iter().chain(&common) {
-        let mut changed = call.clone();
+        let mut changed = incoming.clone();
         change(&mut changed);
-        assert!(!quarantines(cluster, &changed), "{name}");
+        assert!(!causes_quarantine(cluster, &changed), "{name}");
     }
 }
 
 #[test]
 fn only_a_recent_single_member_bootstrap_yields_to_an_existing_cluster() {
-    let (cluster, mut call) = cluster_and_call(1);
+    let (cluster, mut incoming) = cluster_and_handshake(1);
     assert_needs_all(
         &cluster,
-        &call,
+        &incoming,
         &[
-            ("another token", |call| call.other.ancestry.token = Some("other".into())),
-            ("a day later", |call| call.now = call.now + Nanos::secs(24 * 3600)),
-            ("restored", |call| call.metadata.founded_at = None),
-            ("another name", |call| call.other.expected.as_mut().unwrap().2.name = None),
+            ("another token", |incoming| incoming.other.ancestry.token = Some("other".into())),
+            ("a day later", |incoming| incoming.now = incoming.now + Nanos::secs(24 * 3600)),
+            ("restored", |incoming| incoming.metadata.founded_at = None),
+            ("another name", |incoming| incoming.other.expected.as_mut().unwrap().2.name = None),
         ],
     );
-    call.other.ancestry.token = None;
-    assert!(quarantines(&cluster, &call), "an unknown token counts as the same");
-    call.other.expected.as_mut().unwrap().2.peer = None;
-    assert!(quarantines(&cluster, &call), "the flags may have an older address");
-    assert!(!quarantines(&cluster_and_call(2).0, &call));
+    incoming.other.ancestry.token = None;
+    assert!(causes_quarantine(&cluster, &incoming), "an unknown token counts as the same");
+    incoming.other.expected.as_mut().unwrap().2.peer = None;
+    assert!(causes_quarantine(&cluster, &incoming), "the flags may have an older address");
+    assert!(!causes_quarantine(&cluster_and_handshake(2).0, &incoming));
 }
 
 #[test]
 fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
-    let (cluster, mut call) = cluster_and_call(3);
+    let (cluster, mut incoming) = cluster_and_handshake(3);
     let membership = cluster.node(N0).unwrap().membership();
-    call.other.ancestry.ancestors = vec![(membership.bootstrapped.unwrap().cluster, membership.voters[&N1].nonce)];
-    call.dialed = Some("n1:1");
+    incoming.other.ancestry.ancestors = vec![(membership.bootstrapped.unwrap().cluster, membership.voters[&N1].nonce)];
+    incoming.dialed = Some("n1:1");
     assert_needs_all(
         &cluster,
-        &call,
+        &incoming,
         &[
-            ("a caller", |call| call.dialed = None),
-            ("a rehearsal", |call| call.dialed = Some("elsewhere:1")),
-            ("another member's address", |call| call.dialed = Some("n2:1")),
-            ("another ancestor", |call| call.other.ancestry.ancestors[0].0 = ClusterId(8)),
-            ("a restore", |call| call.other.ancestry.ancestors.clear()),
+            ("a caller", |incoming| incoming.dialed = None),
+            ("a rehearsal", |incoming| incoming.dialed = Some("elsewhere:1")),
+            ("another member's address", |incoming| incoming.dialed = Some("n2:1")),
+            ("another ancestor", |incoming| incoming.other.ancestry.ancestors[0].0 = ClusterId(8)),
+            ("a restore", |incoming| incoming.other.ancestry.ancestors.clear()),
         ],
     );
 }
 
 #[test]
 fn a_few_foreign_members_are_reported_for_a_minute() {
-    let (cluster, IncomingHandshake { metadata, other, now, .. }) = cluster_and_call(3);
+    let (cluster, IncomingHandshake { metadata, other, now, .. }) = cluster_and_handshake(3);
     let mut gate = Gate::new(metadata);
     let node = cluster.node(N0).unwrap();
     for id in (1..=9).map(NodeId) {

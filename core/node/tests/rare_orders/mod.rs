@@ -65,7 +65,7 @@ fn a_forked_snapshot_undoes_the_end_of_an_epoch() {
     before.deliver(chunk);
     // Try each interleaving: the epoch changes after the first disk operation of the snapshot, after the second, and so
     // on.
-    while let Some(input) = before.perform_disk(to) {
+    while let Some(input) = before.perform_disk_operation(to) {
         let mut cluster = before.clone();
         change_window(&mut cluster);
         cluster.settle();

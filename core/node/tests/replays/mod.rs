@@ -9,7 +9,7 @@ use iosdb_core::{
 use iosdb_store::{Operation, Store};
 
 /// A cluster whose log opens two sessions, and has been quiet for a second.
-fn with_history(members: u8, options: Options) -> Cluster {
+fn cluster_with_history(members: u8, options: Options) -> Cluster {
     let mut cluster = started(members, Options { check_replay: true, ..options });
     send_request(&mut cluster, Body::Register);
     send_request(&mut cluster, Body::Register);
@@ -30,7 +30,7 @@ fn a_changed_replay_is_rejected_and_leaves_the_disk_unchanged() {
     let mut spilling = options();
     spilling.limits.log_memory_bytes = 1;
     for options in [options(), spilling] {
-        let cluster = &mut with_history(3, options);
+        let cluster = &mut cluster_with_history(3, options);
         let unchanged = cluster.options.clone();
         let hash = leader(cluster).status().state_hash;
         for id in cluster.ids().iter() {
@@ -46,7 +46,7 @@ fn a_changed_replay_is_rejected_and_leaves_the_disk_unchanged() {
 
 #[test]
 fn a_start_without_the_check_accepts_the_change_for_good() {
-    let cluster = &mut with_history(1, options());
+    let cluster = &mut cluster_with_history(1, options());
     simulate_changed_binary(cluster);
     for check_replay in [false, true] {
         cluster.stop(N0);
@@ -58,7 +58,7 @@ fn a_start_without_the_check_accepts_the_change_for_good() {
 
 #[test]
 fn a_clean_stop_leaves_nothing_to_replay() {
-    let cluster = &mut with_history(3, Options { snapshot_block: 64, ..options() });
+    let cluster = &mut cluster_with_history(3, Options { snapshot_block: 64, ..options() });
     for id in cluster.ids().iter() {
         write(cluster, Operation::put(b"key", b"value"));
         run_timeouts(cluster, 1);
@@ -74,7 +74,7 @@ fn a_clean_stop_leaves_nothing_to_replay() {
 
 #[test]
 fn a_stop_gives_up_its_snapshot_if_the_disk_stalls() {
-    let cluster = &mut with_history(1, Options { snapshot_block: 64, ..options() });
+    let cluster = &mut cluster_with_history(1, Options { snapshot_block: 64, ..options() });
     cluster.member(N0).is_disk_paused = true;
     cluster.step(N0, Input::Shutdown);
     run_timeouts(cluster, 3);
@@ -83,7 +83,7 @@ fn a_stop_gives_up_its_snapshot_if_the_disk_stalls() {
 
 #[test]
 fn a_recovery_checks_its_replay_too() {
-    let cluster = &mut with_history(1, options());
+    let cluster = &mut cluster_with_history(1, options());
     cluster.stop(N0);
     let recover = |cluster: &mut Cluster| {
         let disk = &mut cluster.members[0].disk;

@@ -11,7 +11,7 @@ use iosdb_store::Operation;
 const N1: NodeId = NodeId(1);
 
 /// A request on a connection of its own. A write has no read mode.
-type Sent = (ConnectionId, Option<ReadMode>);
+type SentRequest = (ConnectionId, Option<ReadMode>);
 
 /// Clusters that `N0` leads, in each mode of replication. Those that forward have a learner, with the highest id.
 fn clusters() -> impl Iterator<Item = Cluster> {
@@ -39,7 +39,7 @@ fn clusters() -> impl Iterator<Item = Cluster> {
 }
 
 /// Sends each kind of request from a remote and from a local client. No message between members is delivered.
-fn send_requests(cluster: &mut Cluster, member: NodeId, round: u64) -> Vec<Sent> {
+fn send_requests(cluster: &mut Cluster, member: NodeId, round: u64) -> Vec<SentRequest> {
     let (session, _) = cluster.observer.session.unwrap();
     let modes = [None, Some(ReadMode::Leader), Some(ReadMode::Participant)];
     let kinds = [0, ConnectionId::FIRST_LOCAL].into_iter().flat_map(|first| modes.map(|mode| (first, mode)));
@@ -86,15 +86,15 @@ fn each_request_gets_one_response_within_a_heartbeat_even_if_another_client_leav
             for (connection, mode) in requests {
                 let is_quorum_read = mode == Some(ReadMode::Participant);
                 let forwards = cluster.options.participant == Participant::Forward || connection.is_local();
-                let serves = member == N0 || forwards || is_quorum_read;
+                let can_serve = member == N0 || forwards || is_quorum_read;
                 let response = only_response(&cluster, connection);
                 let is_right = match response {
-                    ClientResponse::Written { revision, .. } => serves && *revision > before,
-                    ClientResponse::Read { revision, .. } => serves && *revision >= before,
+                    ClientResponse::Written { revision, .. } => can_serve && *revision > before,
+                    ClientResponse::Read { revision, .. } => can_serve && *revision >= before,
                     ClientResponse::Rejected { rejection: Rejection::NotReady, .. } => {
                         is_quorum_read && !cluster.configuration.members().contains(&member)
                     }
-                    ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(N0) }, .. } => !serves,
+                    ClientResponse::Rejected { rejection: Rejection::NotLeader { leader: Some(N0) }, .. } => !can_serve,
                     _ => false,
                 };
                 assert!(is_right, "{member} answers {mode:?} with {response}");
@@ -114,14 +114,14 @@ fn an_idle_cluster_sends_only_heartbeats_and_log_time() {
         run_timeouts(&mut cluster, 2);
         let sent = &cluster.observer.messages;
         let has_accepted = sent.iter().any(|message| matches!(message, Accepted { .. }));
-        let needless = sent.iter().find(|message| match message {
+        let unexpected_message = sent.iter().find(|message| match message {
             Heartbeat { .. } | HeartbeatAck { .. } | Delegate { .. } => false,
             Accept { .. } | Accepted { .. } | Chosen { .. } => false,
             // After each acceptance, a member reports its progress once, so that its peers have evidence of it.
             Progress(_) => !has_accepted,
             _ => true,
         });
-        assert_eq!(needless, None);
+        assert_eq!(unexpected_message, None);
     }
 }
 

@@ -28,9 +28,9 @@ fn old_cluster() -> Cluster {
     for request in users.into_iter().chain([AuthRequest::GrantRole { user: ROOT, role: ROOT }, AuthRequest::Enable]) {
         write(&mut cluster, Operation::Auth(request));
     }
-    cluster.request(N0, ClientRequest::new(1, Body::Register).by(user("ada")));
+    cluster.request(N0, ClientRequest::new(1, Body::Register).with_caller(user("ada")));
     let grant = next_write(&mut cluster, Operation::Grant { lease: LeaseId(8), ttl: TTL });
-    cluster.request(N0, ClientRequest::new(1, grant).by(user("ada")));
+    cluster.request(N0, ClientRequest::new(1, grant).with_caller(user("ada")));
     cluster.observer.session = None;
     write(&mut cluster, Operation::Grant { lease: LeaseId(7), ttl: TTL });
     write(&mut cluster, Operation::put_with_lease(b"lock", b"holder", LeaseId(7)));
@@ -40,7 +40,7 @@ fn old_cluster() -> Cluster {
     cluster
 }
 
-fn restored(old: &mut Cluster) -> Cluster {
+fn restore_cluster(old: &mut Cluster) -> Cluster {
     let (meta, snapshot) = copy_snapshot(old);
     let mut restorer = Restorer::begin_foreign(Machine::new(Store::default(), old.configuration.session_ttl()));
     restorer.feed(&BackupFilter::default().feed(&snapshot).unwrap()).unwrap();
@@ -63,7 +63,7 @@ fn restored(old: &mut Cluster) -> Cluster {
 #[test]
 fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
     let old = &mut old_cluster();
-    let new = &mut restored(old);
+    let new = &mut restore_cluster(old);
     let contents = |store: &Store| {
         let keys = store
             .iter()
@@ -92,7 +92,7 @@ fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
 #[test]
 fn a_restored_cluster_rejects_old_sessions_and_revisions() {
     let old = &mut old_cluster();
-    let new = &mut restored(old);
+    let new = &mut restore_cluster(old);
     let status = leader(old).status();
     let (session, _) = old.observer.session.unwrap();
     assert!(leader(new).status().cluster.is_some_and(|id| Some(id) != status.cluster));

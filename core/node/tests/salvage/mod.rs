@@ -12,34 +12,34 @@ use iosdb_store::{Operation, Store};
 /// A disk that remembers earlier versions of its identity file.
 #[derive(Default)]
 struct VersionedDisk {
-    now: RamDisk,
+    current: RamDisk,
     /// The identity file after each whole update.
     identities: Vec<Vec<u8>>,
     /// The disk after each creation of a segment, but with the identity from before the last update.
-    outdated: Vec<RamDisk>,
+    with_outdated_identity: Vec<RamDisk>,
 }
 
 impl ReadDisk for VersionedDisk {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
-        self.now.files()
+        self.current.files()
     }
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
-        self.now.read(file, offset, length)
+        self.current.read(file, offset, length)
     }
 }
 
 impl InstantDisk for VersionedDisk {
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
-        let result = self.now.perform(action);
+        let result = self.current.perform(action);
         match (action, &self.identities[..]) {
             (DiskAction::Write { file: FileId::Identity, .. }, _) => {
-                let image = identity_of(&mut self.now);
+                let image = identity_of(&mut self.current);
                 let (first, second) = image.split_at(image.len() / 2);
                 self.identities.extend((first == second).then_some(image));
             }
             (DiskAction::Create { file: FileId::Segment(_), .. }, [.., old, _]) => {
-                self.outdated.push(with_identity(&self.now, old))
+                self.with_outdated_identity.push(with_identity(&self.current, old))
             }
             _ => {}
         }
@@ -64,7 +64,7 @@ fn cluster_with_writes(seal: Seal, snapshot_interval: u64, sizes: &[usize]) -> (
     cluster.options.journal.seal = seal;
     cluster.start_all();
     write(&mut cluster, Operation::put(b"first", b""));
-    let old_identity = identity_of(&mut cluster.member(N0).disk.now);
+    let old_identity = identity_of(&mut cluster.member(N0).disk.current);
     cluster.start_all();
     for (number, size) in (0..).zip(sizes) {
         run_timeouts(&mut cluster, u64::from(number % 2));
@@ -80,7 +80,7 @@ fn open(cluster: &Cluster<VersionedDisk>, disk: &mut RamDisk) -> Result<Journal,
 #[test]
 fn fsck_finds_corrupted_copies_of_headers_and_nothing_on_an_intact_disk() {
     let (mut cluster, _) = cluster_with_writes(Seal::Lazy, 0, &[500, 40_000, 40_000]);
-    let disk = &mut cluster.member(N0).disk.now.clone();
+    let disk = &mut cluster.member(N0).disk.current.clone();
     let corruption = |disk: &mut RamDisk| {
         let segments = open(&cluster, disk).unwrap().segments_with_corrupted_copies(disk);
         (journal::corrupted_slots(&identity_of(disk)).len(), !segments.is_empty())
@@ -104,7 +104,8 @@ fn a_disk_without_its_current_identity_does_not_start_but_yields_every_write() {
         (Seal::Eager, 8, &[500, 40_000, 40_000, 1, 1, 500, 40_000, 1]),
     ] {
         let (mut cluster, old) = cluster_with_writes(seal, snapshot_interval, sizes);
-        let VersionedDisk { now, outdated, .. } = std::mem::take(&mut cluster.member(N0).disk);
+        let VersionedDisk { current: now, with_outdated_identity: outdated, .. } =
+            std::mem::take(&mut cluster.member(N0).disk);
         assert!(outdated.into_iter().all(|mut disk| open(&cluster, &mut disk).is_err()));
         let mut removed = now.clone();
         removed.perform(&DiskAction::Remove { file: FileId::Identity });
@@ -117,7 +118,7 @@ fn a_disk_without_its_current_identity_does_not_start_but_yields_every_write() {
             recovery.add(survivor.unwrap()).unwrap();
             while recovery.execute_next().is_some() {}
             assert!(!recovery.is_complete());
-            recovery.declare_lost(recovery.missing());
+            recovery.declare_lost(recovery.missing_voters());
             while recovery.execute_next().is_some() {}
             let (state, _) = recovery.finish().unwrap();
             assert!(state.service().iter().eq(cluster.node(N0).unwrap().service().iter()), "{sizes:?}");

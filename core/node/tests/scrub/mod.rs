@@ -48,7 +48,7 @@ fn request_snapshot(cluster: &mut Cluster, id: NodeId) {
     cluster.request(id, ClientRequest::new(1, Admin::Snapshot { above }));
 }
 
-fn invert(disk: &mut RamDisk, file: FileId, offset: u64, length: usize) {
+fn invert_bytes(disk: &mut RamDisk, file: FileId, offset: u64, length: usize) {
     let bytes = disk.read(file, offset, length).unwrap().iter().map(|byte| !byte).collect();
     disk.perform(&DiskAction::Write { file, writes: vec![(offset, bytes)] });
 }
@@ -72,7 +72,7 @@ fn members_repair_bit_rot_in_all_their_files() {
         [(1, Seal::Lazy, 0, 20_000), (1, Seal::Eager, 15, 512), (1, Seal::Lazy, 35, 1), (3, Seal::Lazy, 30, 20_000)]
     {
         assert_repairs(members, seal, |cluster, id, file, length| {
-            invert(&mut cluster.member(id).disk, file, length * percent / 100, bytes);
+            invert_bytes(&mut cluster.member(id).disk, file, length * percent / 100, bytes);
         });
     }
 }
@@ -112,9 +112,9 @@ fn members_keep_their_logs_if_new_snapshots_are_not_stored_as_written() {
             request_snapshot(cluster, id);
             let mut corrupted_file = None;
             while let Some((_, action)) = cluster.member(id).pending.front().cloned() {
-                let completion = cluster.perform_disk(id).unwrap();
+                let completion = cluster.perform_disk_operation(id).unwrap();
                 if let DiskAction::Write { file: file @ FileId::Snapshot(_), writes } = action {
-                    invert(&mut cluster.member(id).disk, *corrupted_file.insert(file), writes[0].0, 1);
+                    invert_bytes(&mut cluster.member(id).disk, *corrupted_file.insert(file), writes[0].0, 1);
                 }
                 cluster.step(id, completion);
             }

@@ -24,7 +24,7 @@ struct Volume {
     /// The size in bytes. It is `None`, and so unlimited, while the disk is being formatted.
     size: Option<u64>,
     /// The files and their sizes when the volume first became full.
-    overflow: Option<Vec<(FileId, u64)>>,
+    files_when_full: Option<Vec<(FileId, u64)>>,
 }
 
 impl ReadDisk for Volume {
@@ -49,7 +49,7 @@ impl InstantDisk for Volume {
         let files = self.files().expect("a disk in memory can be listed");
         let growth = end.saturating_sub(files.iter().find(|file| file.0 == action.file()).map_or(0, |file| file.1));
         if growth > 0 && self.size.is_some_and(|size| files.iter().map(|file| file.1).sum::<u64>() + growth > size) {
-            self.overflow.get_or_insert(files);
+            self.files_when_full.get_or_insert(files);
             return DiskResult::Failed(DiskError::Full);
         }
         self.disk.perform(action)
@@ -137,7 +137,7 @@ fn start(cluster: &mut Cluster<Volume>, id: NodeId, case: Case) {
     cluster.options = Options { snapshot_block: case.snapshot_block, max_batch_bytes: 24 << 10, ..options() };
     cluster.options.journal.seal = case.seal;
     if case.has_budget {
-        cluster.options.fit_disk(size);
+        cluster.options.fit_to_disk_space(size);
     }
     cluster.member(id).disk.size = Some(size);
     cluster.start(id).unwrap();
@@ -155,7 +155,11 @@ fn try_write(cluster: &mut Cluster<Volume>, operation: Operation<'_>) -> bool {
         }
         run_disks(cluster);
         cluster.members.iter_mut().for_each(|member| member.is_disk_paused = false);
-        assert_eq!(cluster.members.iter().find_map(|member| member.disk.overflow.as_ref()), None, "a volume is full");
+        assert_eq!(
+            cluster.members.iter().find_map(|member| member.disk.files_when_full.as_ref()),
+            None,
+            "a volume is full"
+        );
         match cluster.last_response.take() {
             Some(ClientResponse::Written { .. }) => return true,
             Some(ClientResponse::Rejected { rejection: Rejection::Full { .. }, .. }) => return false,
@@ -195,7 +199,7 @@ fn check_backup(cluster: &mut Cluster<Volume>, case: Case) {
     assert!(restorer.finish(meta.index, state_hash).is_ok(), "a backup lacks the state");
     for (member, volumes) in cluster.members.iter_mut().zip(case.volumes) {
         member.disk.size = Some(SMALL_VOLUME_BYTES * volumes);
-        member.disk.overflow.take_if(|_| case.is_space_taken);
+        member.disk.files_when_full.take_if(|_| case.is_space_taken);
     }
     run_timeouts(cluster, 4);
 }

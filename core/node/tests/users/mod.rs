@@ -22,9 +22,9 @@ use std::mem::discriminant;
 
 /// Counts snapshot loads, as `[from the member's own disk, from a peer]`.
 #[derive(Default)]
-struct Snapshots([usize; 2]);
+struct SnapshotLoadCounter([usize; 2]);
 
-impl StepObserver for Snapshots {
+impl StepObserver for SnapshotLoadCounter {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             self.0[0] += usize::from(matches!(output, Output::Event(NodeEvent::Restored { .. })));
@@ -34,7 +34,7 @@ impl StepObserver for Snapshots {
 }
 
 struct World {
-    cluster: RamCluster<Store, Snapshots>,
+    cluster: RamCluster<Store, SnapshotLoadCounter>,
     sequence: u64,
 }
 
@@ -51,16 +51,22 @@ impl World {
         // Without `explicit_commit`, followers learn of commits late. Some of the tests need that lag.
         let options =
             Options { participant, explicit_commit: false, snapshot_interval: 8, length: 32, ..Options::default() };
-        let mut cluster =
-            RamCluster::formatted(Configuration::new(spec).unwrap(), options, Store::default(), Snapshots::default());
+        let mut cluster = RamCluster::formatted(
+            Configuration::new(spec).unwrap(),
+            options,
+            Store::default(),
+            SnapshotLoadCounter::default(),
+        );
         cluster.start_all();
         assert!(cluster.elect(N0));
         let mut world = Self { cluster, sequence: 0 };
-        ["root", "ada"].into_iter().for_each(|name| world.manage(N0, AuthRequest::AddUser { name, password: None }));
-        world.manage(N0, AuthRequest::AddRole { name: "r" });
-        world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "r" });
-        world.manage(N0, AuthRequest::GrantRole { user: "root", role: "root" });
-        world.manage(N0, AuthRequest::Enable);
+        ["root", "ada"]
+            .into_iter()
+            .for_each(|name| world.manage_as_root(N0, AuthRequest::AddUser { name, password: None }));
+        world.manage_as_root(N0, AuthRequest::AddRole { name: "r" });
+        world.manage_as_root(N0, AuthRequest::GrantRole { user: "ada", role: "r" });
+        world.manage_as_root(N0, AuthRequest::GrantRole { user: "root", role: "root" });
+        world.manage_as_root(N0, AuthRequest::Enable);
         world
     }
 
@@ -76,7 +82,7 @@ impl World {
     }
 
     fn send_request(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Rejection> {
-        let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
+        let request = ClientRequest::new(1, body).with_caller(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
             ClientResponse::Rejected { rejection: Rejection::Denied(denial), .. } => {
                 Err(Rejection::Denied(denial.kind()))
@@ -107,7 +113,7 @@ impl World {
     }
 
     /// Changes users or roles as `root`, in a new session, and asserts that the request succeeds.
-    fn manage(&mut self, id: NodeId, request: AuthRequest<'_>) {
+    fn manage_as_root(&mut self, id: NodeId, request: AuthRequest<'_>) {
         let session = self.register(id, "root");
         let Ok(ClientResponse::Written { payload, .. }) = self.write(id, "root", session, request.to_bytes()) else {
             panic!()
@@ -135,7 +141,7 @@ fn every_member_enforces_the_latest_permissions() {
         let up: Vec<NodeId> = (0..3).map(NodeId).filter(|id| down != Some(*id)).collect();
         let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][rng.next_u32() as usize % 3];
         let [admin_member, user_member] = [(); 2].map(|()| up[rng.next_u32() as usize % 2]);
-        world.manage(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
+        world.manage_as_root(admin_member, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
         let expected_rejection = |is_denied: bool| is_denied.then_some(Rejection::Denied(Denial::Forbidden));
         let read = world.send_request(user_member, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
         assert_eq!(read.err(), expected_rejection(allow == Allow::Write), "step {step}");
@@ -157,7 +163,7 @@ fn duplicate_of_a_pending_write_does_not_leak_the_reply_to_another_user() {
         let payload = encode(&[Operation::get(b"secret")]).unwrap();
         let write =
             Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
-        let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
+        let request = ClientRequest::new(1, write.clone()).with_caller(Caller::ANONYMOUS.with_user("root").unwrap());
         world.cluster.defers_end_of_iteration = !is_proposed;
         world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
         world.cluster.defers_end_of_iteration = false;
@@ -170,11 +176,11 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
     for is_revoked in [false, true] {
         let mut world = World::new();
         let follower = NodeId(1);
-        world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
+        world.manage_as_root(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
         world.cluster.run_for(Nanos::secs(1));
         world.cluster.cuts.insert((N0, follower));
         if is_revoked {
-            world.manage(N0, AuthRequest::RevokeRole { user: "ada", role: "ios:operator" });
+            world.manage_as_root(N0, AuthRequest::RevokeRole { user: "ada", role: "ios:operator" });
         }
         let change = Box::new(world.cluster.node(N0).unwrap().membership().as_change());
         let epoch = change.epoch;
@@ -187,9 +193,9 @@ fn leader_reauthorizes_a_change_forwarded_by_a_stale_follower() {
 #[test]
 fn a_member_enforces_the_limits_of_a_user() {
     let mut world = World::new();
-    world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
+    world.manage_as_root(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
     let limits = UserLimits { requests_per_second: 3.try_into().ok(), watches: 1.try_into().ok(), leases: None };
-    world.manage(N0, AuthRequest::SetLimits { subject: Subject::Role, name: "r", limits });
+    world.manage_as_root(N0, AuthRequest::SetLimits { subject: Subject::Role, name: "r", limits });
     let payload = Watch::new(Keys::One(b"k")).to_bytes();
     let watch = Body::Watch { from: Revision(1), credit: 1000, payload };
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
@@ -203,7 +209,7 @@ fn a_member_enforces_the_limits_of_a_user() {
 fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_for_the_rejection() {
     let mut world = World::with_participant(Participant::Redirect);
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
-    world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
+    world.manage_as_root(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
     let session = world.register(N0, "root");
     let kind = AlarmKind::NoSpace;
     let raise = Operation::Alarm { alarm: Alarm { member: 1, kind }, is_active: true };
@@ -211,7 +217,7 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
     let session = world.register(N0, "ada");
     let payload = encode(&[Operation::put(b"k", b"")]).unwrap();
     let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
-    let request = ClientRequest::new(1, write).by(Caller::ANONYMOUS.with_user("ada").unwrap());
+    let request = ClientRequest::new(1, write).with_caller(Caller::ANONYMOUS.with_user("ada").unwrap());
     let limited = Rejection::RateLimited { limit: 1, retry_after: Nanos::secs(1) };
     for (id, connection, expected) in [
         (N0, 2, [Rejection::Alarm(kind), limited.clone()]),
@@ -232,7 +238,7 @@ fn a_follower_redirects_a_write_under_an_alarm_and_does_not_charge_its_gateway_f
 fn partitioned_member_honours_stale_permissions_for_a_minute() {
     let mut world = World::new();
     let follower = NodeId(1);
-    world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
+    world.manage_as_root(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
     world.cluster.run_for(Nanos::secs(1));
     [N0, NodeId(2)].into_iter().for_each(|other| world.cluster.stop(other));
     let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
@@ -278,7 +284,8 @@ fn a_new_disk_serves_stale_reads_in_a_cluster_without_any_write() {
     let spec = ConfigurationSpec { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let configuration = Configuration::new(spec).unwrap();
     let new = NodeId(2);
-    let mut cluster = RamCluster::formatted(configuration, Options::default(), Store::default(), Snapshots::default());
+    let mut cluster =
+        RamCluster::formatted(configuration, Options::default(), Store::default(), SnapshotLoadCounter::default());
     cluster.start_all();
     assert!(cluster.elect(N0));
     let mut world = World { cluster, sequence: 0 };
@@ -298,7 +305,7 @@ fn one_user_cannot_take_all_sessions() {
     // Root has six sessions already, and Ada can take only half of the remaining 14.
     let opened = (0..).take_while(|_| world.send_request(N0, "ada", Body::Register).is_ok()).count();
     assert_eq!(opened, 7);
-    world.manage(N0, AuthRequest::DeleteUser { name: "ada" });
+    world.manage_as_root(N0, AuthRequest::DeleteUser { name: "ada" });
 }
 
 #[test]
@@ -315,7 +322,7 @@ fn the_hash_of_the_state_needs_the_permission_to_monitor() {
 fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() {
     let mut world = World::new();
     let new = NodeId(1);
-    world.manage(N0, AuthRequest::AddUser { name: "bob", password: None });
+    world.manage_as_root(N0, AuthRequest::AddUser { name: "bob", password: None });
     let cluster = &mut world.cluster;
     let bob = Caller::ANONYMOUS.with_user("bob").unwrap();
     cluster.stop(N0);
@@ -326,7 +333,7 @@ fn a_recovering_leader_does_not_deny_a_user_whose_creation_it_has_not_applied() 
     {
         has_lagged |=
             node.status().role == ReportedRole::Recovering && node.service().identify(bob.borrowed()).is_err();
-        let request = ClientRequest::new(1, Body::Register).by(bob.clone());
+        let request = ClientRequest::new(1, Body::Register).with_caller(bob.clone());
         cluster.step(new, Input::Client { connection: ConnectionId(2), request });
         assert!(!matches!(
             cluster.last_response,
@@ -346,7 +353,7 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
     let mut world = World::new();
     let session = world.register(N0, "ada");
     let limits = UserLimits { requests_per_second: 1.try_into().ok(), ..UserLimits::default() };
-    world.manage(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
+    world.manage_as_root(N0, AuthRequest::SetLimits { subject: Subject::User, name: "ada", limits });
     let ids = encode_list(&[LeaseId(u64::MAX); 13_000]);
     let payload = encode(&[Operation::Refresh { leases: List::new(&ids) }]).unwrap();
     let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
@@ -357,7 +364,7 @@ fn a_member_throttles_a_limited_users_lease_and_session_refreshes_and_an_unknown
     ] {
         world.cluster.run_for(Nanos::secs(3));
         world.cluster.last_response = None;
-        let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
+        let request = ClientRequest::new(1, body).with_caller(Caller::ANONYMOUS.with_user(user).unwrap());
         let admitted = (0..2000).take_while(|_| {
             world.cluster.feed(id, Input::Client { connection: ConnectionId(connection), request: request.clone() });
             world.cluster.last_response.is_none()
@@ -383,12 +390,12 @@ fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
         [(2, Rejection::Denied(Denial::NoUser)), (ConnectionId::FIRST_LOCAL, Rejection::OVERLOADED)]
     {
         let mut world = World::new();
-        world.manage(N0, AuthRequest::Disable);
+        world.manage_as_root(N0, AuthRequest::Disable);
         let session = world.register(N0, "root");
         let payload = AuthRequest::Enable.to_bytes();
         let enable =
             Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Nanos::FOREVER, payload };
-        let request = ClientRequest::new(1, enable).by(Caller::ANONYMOUS.with_user("root").unwrap());
+        let request = ClientRequest::new(1, enable).with_caller(Caller::ANONYMOUS.with_user("root").unwrap());
         world.cluster.step(N0, Input::Client { connection: ConnectionId(1), request });
         let request = ClientRequest::new(2, Body::Register);
         world.cluster.step(N0, Input::Client { connection: ConnectionId(connection), request });

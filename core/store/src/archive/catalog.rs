@@ -1,9 +1,9 @@
 //! The times and revisions that an archive covers. They can be derived from the names of the archive's objects alone.
-//! So the [`ArchiveWriter`](super::ArchiveWriter), the client that writes the archive, needs no decryption key to resume its work
-//! or to prune old objects.
+//! So the [`ArchiveWriter`](super::ArchiveWriter), the client that writes the archive, needs no decryption key to
+//! resume its work or to prune old objects.
 
 use super::Point;
-use crate::{Calendar, reply::doubtful_time};
+use crate::{Calendar, reply::describe_ambiguous_time};
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use core::fmt;
 use iosdb_core::{ClusterId, Nanos, Revision, UnixTime};
@@ -29,9 +29,9 @@ impl fmt::Display for Period {
         write!(
             f,
             "{} (revision {}) to {} (revision {})",
-            start.time_of_day(),
+            start.wall_clock_time(),
             start.revision,
-            end.time_of_day(),
+            end.wall_clock_time(),
             end.revision
         )
     }
@@ -68,7 +68,7 @@ impl Object {
             let time = numbers.next()?;
             let revision = Revision(numbers.next()?);
             let position = numbers.next()?;
-            let shift = numbers.next().map_or(0, |time_of_day| time_of_day.wrapping_sub(time).cast_signed());
+            let shift = numbers.next().map_or(0, |wall_clock_time| wall_clock_time.wrapping_sub(time).cast_signed());
             Some(Point { position, time: UnixTime(time), revision, shift })
         };
         let start = point()?;
@@ -85,14 +85,14 @@ impl Object {
 
 /// The time or revision at which a replay stops, inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
+pub enum ReplayLimit {
     /// A steady time (see [`Calendar`]). [`Catalog::resolve`] converts a time of day to it.
     Time(UnixTime),
     /// The replay also applies any archived changes of leases and users between this revision and the next.
     Revision(Revision),
 }
 
-impl Until {
+impl ReplayLimit {
     pub fn includes(self, time: UnixTime, revision: Revision) -> bool {
         match self {
             Self::Time(last) => time <= last,
@@ -117,26 +117,26 @@ impl Until {
 
 /// Why an archive cannot restore the state at the requested time or revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Uncovered {
+pub enum NotRestorable {
     NoBase,
     BeginsAt(Point),
     Gap(Period),
     EndsAt(Point),
     /// The time of day is ambiguous, because a clock was stepped or is wrong. Holds the lowest and the highest revision
     /// that the time may refer to.
-    Doubtful([Revision; 2]),
+    Ambiguous([Revision; 2]),
 }
 
-impl fmt::Display for Uncovered {
+impl fmt::Display for NotRestorable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoBase => f.write_str("it has no base"),
             Self::BeginsAt(start) => {
-                write!(f, "it begins at {}, with revision {}", start.time_of_day(), start.revision)
+                write!(f, "it begins at {}, with revision {}", start.wall_clock_time(), start.revision)
             }
             Self::Gap(gap) => write!(f, "it has a gap from {gap}: a segment is missing, or was never written"),
-            Self::EndsAt(end) => write!(f, "it ends at revision {}, before {}", end.revision, end.time_of_day()),
-            Self::Doubtful(revisions) => doubtful_time(revisions, f),
+            Self::EndsAt(end) => write!(f, "it ends at revision {}, before {}", end.revision, end.wall_clock_time()),
+            Self::Ambiguous(revisions) => describe_ambiguous_time(revisions, f),
         }
     }
 }
@@ -147,7 +147,7 @@ pub struct Plan {
     pub cluster: ClusterId,
     pub base: Point,
     pub segments: Vec<Period>,
-    pub until: Until,
+    pub until: ReplayLimit,
 }
 
 /// The objects of one cluster.
@@ -177,20 +177,20 @@ impl Catalog {
     /// Converts a limit that is given as a time of day to steady time.
     ///
     /// `future` is a time that the caller's clock has not reached yet. If the archive extends beyond it, then either
-    /// the cluster's clock or the caller's is wrong, so every time is rejected as [`Uncovered::Doubtful`].
-    pub fn resolve(&self, until: Until, future: UnixTime) -> Result<Until, Uncovered> {
-        let Until::Time(time) = until else { return Ok(until) };
+    /// the cluster's clock or the caller's is wrong, so every time is rejected as [`NotRestorable::Ambiguous`].
+    pub fn resolve(&self, until: ReplayLimit, future: UnixTime) -> Result<ReplayLimit, NotRestorable> {
+        let ReplayLimit::Time(time) = until else { return Ok(until) };
         let points: BTreeSet<_> = self.bases.iter().chain(self.segments.iter().map(|segment| &segment.end)).collect();
-        let (first, last) = points.first().zip(points.last()).ok_or(Uncovered::NoBase)?;
+        let (first, last) = points.first().zip(points.last()).ok_or(NotRestorable::NoBase)?;
         let mut calendar = Calendar::default();
         points.iter().for_each(|point| calendar.advance(point.time, point.shift));
         let candidates = match calendar.steady_time(time) {
-            Ok(time) if last.time.min(last.time_of_day()) <= future => return Ok(Until::Time(time)),
+            Ok(time) if last.time.min(last.wall_clock_time()) <= future => return Ok(ReplayLimit::Time(time)),
             Ok(time) => [time, last.time],
             Err(candidates) => candidates,
         };
         let revision_at = |time| points.iter().rfind(|point| point.time <= time).unwrap_or(first).revision;
-        Err(Uncovered::Doubtful(candidates.map(revision_at)))
+        Err(NotRestorable::Ambiguous(candidates.map(revision_at)))
     }
 
     /// The time of the newest base that is at least `age` old at `now`. The time from one base to the next counts as at
@@ -204,7 +204,7 @@ impl Catalog {
     }
 
     /// The segments that continue the stream from `base` on, up to the first gap.
-    fn chain(&self, base: Point) -> impl Iterator<Item = Period> {
+    fn segments_from(&self, base: Point) -> impl Iterator<Item = Period> {
         let mut position = base.position;
         self.segments.range(Period { start: base, end: base }..).copied().filter(move |segment| {
             let continues = segment.start.position <= position;
@@ -216,7 +216,7 @@ impl Catalog {
     }
 
     fn end_of_chain(&self, base: Point) -> Point {
-        self.chain(base).last().map_or(base, |segment| segment.end)
+        self.segments_from(base).last().map_or(base, |segment| segment.end)
     }
 
     /// The newest state that can be restored.
@@ -225,7 +225,7 @@ impl Catalog {
     }
 
     /// The periods whose states can be restored, oldest first. Each begins with a base.
-    pub fn covered(&self) -> Vec<Period> {
+    pub fn restorable_periods(&self) -> Vec<Period> {
         let mut periods: Vec<Period> = Vec::new();
         for &base in &self.bases {
             match periods.last_mut() {
@@ -238,7 +238,7 @@ impl Catalog {
 
     /// The periods whose states cannot be restored, except for the time before the first base.
     pub fn gaps(&self) -> Vec<Period> {
-        let covered = self.covered();
+        let covered = self.restorable_periods();
         let ends = covered.iter().skip(1).map(|period| period.start).chain(self.segments.last().map(|last| last.end));
         let gaps = covered.iter().zip(ends).map(|(before, end)| Period { start: before.end, end });
         gaps.filter(|gap| gap.start.position < gap.end.position).collect()
@@ -246,26 +246,27 @@ impl Catalog {
 
     /// The plan that restores the state at `until`. If `until` is `None`, the plan restores the newest state, and
     /// planning fails if a gap separates the newest segments from the newest base.
-    pub fn plan(&self, until: Option<Until>) -> Result<Plan, Uncovered> {
-        let (first, end) = self.bases.first().zip(self.end()).ok_or(Uncovered::NoBase)?;
-        let gap_at = |point| self.gaps().into_iter().find(|gap| gap.start == point).map(Uncovered::Gap);
+    pub fn plan(&self, until: Option<ReplayLimit>) -> Result<Plan, NotRestorable> {
+        let (first, end) = self.bases.first().zip(self.end()).ok_or(NotRestorable::NoBase)?;
+        let gap_at = |point| self.gaps().into_iter().find(|gap| gap.start == point).map(NotRestorable::Gap);
         let until = match (until, gap_at(end)) {
             (None, Some(gap)) => return Err(gap),
-            (until, _) => until.unwrap_or(Until::Revision(end.revision)),
+            (until, _) => until.unwrap_or(ReplayLimit::Revision(end.revision)),
         };
-        let base = *self.bases.iter().rfind(|base| until.reaches(**base)).ok_or(Uncovered::BeginsAt(*first))?;
-        let period = self.covered().into_iter().rfind(|period| period.start <= base).expect("each base is covered");
+        let base = *self.bases.iter().rfind(|base| until.reaches(**base)).ok_or(NotRestorable::BeginsAt(*first))?;
+        let period =
+            self.restorable_periods().into_iter().rfind(|period| period.start <= base).expect("each base is covered");
         if !until.is_complete_at(period.end) {
-            return Err(gap_at(period.end).unwrap_or(Uncovered::EndsAt(end)));
+            return Err(gap_at(period.end).unwrap_or(NotRestorable::EndsAt(end)));
         }
         Ok(self.plan_from(base, until))
     }
 
     /// The plan that replays the changes from `base` on. If there is a gap before `until`, the plan ends at the gap.
-    pub fn plan_from(&self, base: Point, until: Until) -> Plan {
+    pub fn plan_from(&self, base: Point, until: ReplayLimit) -> Plan {
         let mut reached = base;
         let mut segments = Vec::new();
-        for segment in self.chain(base) {
+        for segment in self.segments_from(base) {
             if until.reaches(reached) && segment.end.position > reached.position {
                 segments.push(segment);
             }
@@ -276,7 +277,8 @@ impl Catalog {
 
     /// The newest base, and the segments that continue it.
     pub(super) fn newest_objects(&self) -> impl Iterator<Item = Object> {
-        let objects = |base: &Point| [Object::Base(*base)].into_iter().chain(self.chain(*base).map(Object::Segment));
+        let objects =
+            |base: &Point| [Object::Base(*base)].into_iter().chain(self.segments_from(*base).map(Object::Segment));
         self.bases.last().into_iter().flat_map(objects)
     }
 

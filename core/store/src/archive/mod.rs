@@ -20,7 +20,7 @@ mod tests;
 mod verifier;
 
 pub use crate::stream::{BackupRequest, Page, Point};
-pub use catalog::{Catalog, Object, Period, Plan, Uncovered, Until};
+pub use catalog::{Catalog, NotRestorable, Object, Period, Plan, ReplayLimit};
 pub use replay::{CorruptedSegment, Replay};
 pub use verifier::Verdict;
-pub use writer::{ArchiveWriter, Done, FollowError, FollowOptions, Task};
+pub use writer::{ArchiveOptions, ArchiveWriter, ArchiveWriterError, Task, TaskResult};

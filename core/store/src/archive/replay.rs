@@ -1,7 +1,7 @@
 //! Applies the segments of an archive (its files of changes), one by one, to a store that was read from a base (a full
 //! backup).
 
-use super::{Object, Page, Period, Plan, Until};
+use super::{Object, Page, Period, Plan, ReplayLimit};
 use crate::{Keys, List, Store, stream::StreamChange};
 use iosdb_core::ClusterId;
 
@@ -14,7 +14,7 @@ pub struct CorruptedSegment;
 pub struct Replay<'a> {
     store: &'a mut Store,
     cluster: ClusterId,
-    until: Until,
+    until: ReplayLimit,
     /// The position of the next change in the stream of changes.
     position: u64,
     /// Whether the replay has reached a change beyond `until`. The plan may still list further segments, because the

@@ -36,25 +36,29 @@ fn only_names_in_the_exact_format_are_parsed_as_objects() {
 #[test]
 fn a_point_in_time_in_a_gap_cannot_be_restored() {
     let catalog = catalog(&[2, 8], &[(1, 3), (3, 5), (3, 4), (6, 9), (10, 11)]);
-    assert_eq!(catalog.covered(), [period(2, 5), period(8, 9)]);
+    assert_eq!(catalog.restorable_periods(), [period(2, 5), period(8, 9)]);
     assert_eq!(catalog.gaps(), [period(5, 8), period(9, 11)]);
-    let base_at = |millis| catalog.plan(Some(Until::Time(UnixTime(millis)))).map(|plan| plan.base.position);
-    assert_eq!(base_at(1999), Err(Uncovered::BeginsAt(point(2))));
+    let base_at = |millis| catalog.plan(Some(ReplayLimit::Time(UnixTime(millis)))).map(|plan| plan.base.position);
+    assert_eq!(base_at(1999), Err(NotRestorable::BeginsAt(point(2))));
     assert_eq!([2000, 4999, 8000].map(base_at), [Ok(2), Ok(2), Ok(8)]);
-    assert_eq!([5000, 7999].map(base_at), [Err(Uncovered::Gap(period(5, 8))); 2]);
-    assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state is no fallback for the newest");
+    assert_eq!([5000, 7999].map(base_at), [Err(NotRestorable::Gap(period(5, 8))); 2]);
+    assert_eq!(
+        catalog.plan(None),
+        Err(NotRestorable::Gap(period(9, 11))),
+        "an older state is no fallback for the newest"
+    );
 }
 
 /// The tasks of a writer that keeps states restorable for ten seconds. All tasks succeed, and `verdict` gives the
 /// result for each object that the writer reads back.
 fn tasks(catalog: Catalog, local_seconds: u64, verdict: impl Fn(Object) -> Option<Verdict>) -> Vec<Task> {
-    let options = FollowOptions { keep_for: Some(Nanos::secs(10)), segment_every: Nanos::ZERO, ..Default::default() };
+    let options = ArchiveOptions { keep_for: Some(Nanos::secs(10)), segment_every: Nanos::ZERO, ..Default::default() };
     let mut writer = ArchiveWriter::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
     let mut tasks = Vec::new();
     for _ in 0..9 {
         for task in writer.poll(Time::ZERO) {
             let verdict = if let Task::Verify(object) = task { verdict(object) } else { None };
-            writer.finish(Time::ZERO, &task, Some(Done { verdict, ..Done::default() })).unwrap();
+            writer.finish(Time::ZERO, &task, Some(TaskResult { verdict, ..TaskResult::default() })).unwrap();
             tasks.push(task);
         }
     }
@@ -66,7 +70,7 @@ fn pruning_and_reports_rely_only_on_objects_that_were_read_back() {
     let prunes_and_reports = |suspect, verdict| {
         let verdict = |object| if object == suspect { verdict } else { Some(Verdict::Intact) };
         let tasks = tasks(catalog(&[1, 5, 12], &[(1, 15)]), 15, verdict);
-        let report = BackupRequest::Report { time: point(15).time, warn_after: FollowOptions::default().warn_after };
+        let report = BackupRequest::Report { time: point(15).time, warn_after: ArchiveOptions::default().warn_after };
         [Task::Delete(Object::Base(point(1))), Task::Write(report)].map(|task| tasks.contains(&task))
     };
     let [kept_base, newest_base] = [5, 12].map(|base| Object::Base(point(base)));
@@ -111,12 +115,12 @@ fn names_show_whether_a_time_is_doubtful() {
         let bases =
             [10, 20, 30].into_iter().zip(shifts).map(|(number, shift)| Object::Base(Point { shift, ..point(number) }));
         let catalog = Catalog::new(CLUSTER, bases.map(|base| Object::parse(&base.name(CLUSTER)).unwrap().1));
-        catalog.resolve(Until::Time(point(25).time), point(future).time)
+        catalog.resolve(ReplayLimit::Time(point(25).time), point(future).time)
     };
-    assert_eq!(resolve([0, -9000, 0], 30), Ok(Until::Time(point(25).time)));
-    assert_eq!(resolve([-2000; 3], 30), Ok(Until::Time(point(27).time)));
-    assert_eq!(resolve([0, 9000, 9000], 30), Err(Uncovered::Doubtful([10, 20].map(Revision))));
-    assert_eq!(resolve([0; 3], 29), Err(Uncovered::Doubtful([20, 30].map(Revision))));
+    assert_eq!(resolve([0, -9000, 0], 30), Ok(ReplayLimit::Time(point(25).time)));
+    assert_eq!(resolve([-2000; 3], 30), Ok(ReplayLimit::Time(point(27).time)));
+    assert_eq!(resolve([0, 9000, 9000], 30), Err(NotRestorable::Ambiguous([10, 20].map(Revision))));
+    assert_eq!(resolve([0; 3], 29), Err(NotRestorable::Ambiguous([20, 30].map(Revision))));
 }
 
 /// Found by seed 71020365. The writer stored a base, believed that this had failed, and stored a second base. Then it
@@ -128,24 +132,27 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
     // the result of each of the writer's first two reads.
     let resume = |time| {
         let mut store = Store::default();
-        store.set_time_of_day(UnixTime(1000), None);
+        store.set_wall_clock_time(UnixTime(1000), None);
         store.apply(&context, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
         for change in 1..=8 {
-            store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }), None);
+            store.set_wall_clock_time(UnixTime(if change < 8 { 1000 } else { time }), None);
             store.apply(&context, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
         let mut writer =
-            ArchiveWriter::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
+            ArchiveWriter::new(ArchiveOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
         [Time::ZERO, Time::ZERO + Nanos::secs(1)].map(|now| {
             let task = writer.poll(now).remove(0);
             let mut reply = Vec::new();
             let Task::Read(read @ BackupRequest::Read { position, .. }) = task else { panic!("not a read") };
             store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-            (position, writer.finish(now, &task, Some(Done { reply: Some(reply.into()), ..Done::default() })))
+            (
+                position,
+                writer.finish(now, &task, Some(TaskResult { reply: Some(reply.into()), ..TaskResult::default() })),
+            )
         })
     };
     assert_eq!(resume(8000), [(8, Ok(())), (3, Ok(()))]);
-    assert_eq!(resume(9000)[0], (8, Err(FollowError::Diverged(point(8)))));
+    assert_eq!(resume(9000)[0], (8, Err(ArchiveWriterError::Diverged(point(8)))));
 }
 
 #[test]
@@ -156,28 +163,32 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     let resume = |time, changes: &[Operation<'_>]| {
         let mut store = Store::default();
         let mut reply = Vec::new();
-        store.set_time_of_day(UnixTime(time), None);
+        store.set_wall_clock_time(UnixTime(time), None);
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
             store.apply(&context, &encode_list(&[*operation]), &mut Vec::new());
         }
         let mut writer =
-            ArchiveWriter::new(FollowOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
+            ArchiveWriter::new(ArchiveOptions::default(), catalog(&[], &[(1, 2)]), Time::ZERO, UnixTime(time));
         let mut tasks = writer.poll(Time::ZERO);
         let Task::Read(read) = tasks[0] else { panic!("not a read") };
         store.query(&encode_list(&[Operation::Backup(read)]), &mut reply);
-        let result = writer.finish(Time::ZERO, &tasks[0], Some(Done { reply: Some(reply.into()), ..Done::default() }));
+        let result = writer.finish(
+            Time::ZERO,
+            &tasks[0],
+            Some(TaskResult { reply: Some(reply.into()), ..TaskResult::default() }),
+        );
         tasks.extend(writer.poll(Time::ZERO));
         (result, tasks.contains(&Task::TakeBase))
     };
     let put = Operation::put_with_lease(b"key", b"value", LeaseId::NONE);
     let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(1) };
-    let diverged = (Err(FollowError::Diverged(point(2))), false);
+    let diverged = (Err(ArchiveWriterError::Diverged(point(2))), false);
     for changes in [&[put, put][..], &[put, grant], &[grant, put, grant]] {
         assert_eq!(resume(2000, changes), (Ok(()), true));
         assert_eq!(resume(2001, changes), diverged);
     }
     assert_eq!(resume(2001, &[put]), diverged);
-    assert!(matches!(resume(2000, &[put]).0, Err(FollowError::Rejected(_))), "this member only lags");
+    assert!(matches!(resume(2000, &[put]).0, Err(ArchiveWriterError::Rejected(_))), "this member only lags");
 }
 
 /// Returns a store to use as a base, the period of the later changes, and an encoded page with those changes. The page
@@ -185,7 +196,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let mut store = Store::default();
     let lease = LeaseId(5);
-    store.set_time_of_day(UnixTime(1000), None);
+    store.set_wall_clock_time(UnixTime(1000), None);
     let base = store.clone();
     let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     for operation in [
@@ -224,7 +235,7 @@ fn the_format_of_a_page_is_stable() {
 #[test]
 fn a_forged_segment_with_a_valid_checksum_causes_no_panic() {
     let (base, segment, page) = base_and_page();
-    let until = Until::Revision(Revision(u64::MAX));
+    let until = ReplayLimit::Revision(Revision(u64::MAX));
     let plan = Plan { cluster: CLUSTER, base: segment.start, segments: [segment].into(), until };
     let replay = |page: &[u8]| {
         let mut store = base.clone();

@@ -23,7 +23,7 @@ pub(super) struct Verifier {
     /// When each object was last read back, and with which result.
     results: BTreeMap<Object, (Time, Verdict)>,
     /// The oldest base that pruning must keep.
-    kept_base: Option<Point>,
+    retained_base: Option<Point>,
     /// The newest state whose objects were all read back.
     pub restorable: Option<Point>,
     /// The end of the first object that may make a restore of the newest state fail. If there is such an object, only a
@@ -62,18 +62,18 @@ impl Verifier {
     }
 
     /// The next object to read back. Those that were never read come first.
-    pub fn due(&self, catalog: &Catalog, now: Time, interval: Nanos) -> Option<Object> {
+    pub fn next_to_verify(&self, catalog: &Catalog, now: Time, interval: Nanos) -> Option<Object> {
         let read_at = |object: &Object| self.results.get(object).map(|(time, _)| *time);
-        let kept_base = self.kept_base.filter(|base| catalog.superseded_by(*base).is_some()).map(Object::Base);
+        let kept_base = self.retained_base.filter(|base| catalog.superseded_by(*base).is_some()).map(Object::Base);
         let next = catalog.newest_objects().chain(kept_base).min_by_key(read_at)?;
         read_at(&next).is_none_or(|time| now.since(time) >= interval).then_some(next)
     }
 
     /// The next object to prune: one that is not needed to restore any state at `time` or later.
-    pub fn expired(&mut self, catalog: &Catalog, time: UnixTime) -> Option<Object> {
+    pub fn next_to_prune(&mut self, catalog: &Catalog, time: UnixTime) -> Option<Object> {
         let old_bases = catalog.bases.iter().copied().take_while(|base| base.time <= time);
         let base = old_bases.filter(|base| self.verdict(Object::Base(*base)) != Some(Verdict::Lost)).last()?;
-        if self.kept_base.replace(base) != Some(base) {
+        if self.retained_base.replace(base) != Some(base) {
             // Verify the base again before relying on it, because an earlier result may be days old.
             self.record(catalog, Object::Base(base), None);
         }

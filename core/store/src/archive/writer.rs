@@ -16,7 +16,7 @@ use iosdb_core::{Nanos, Time, UnixTime};
 
 /// The intervals and limits of an [`ArchiveWriter`].
 #[derive(Clone, Copy, Debug)]
-pub struct FollowOptions {
+pub struct ArchiveOptions {
     /// The pause after a read that has reached the end of the stream.
     pub read_every: Nanos,
     /// The interval at which segments are sealed, and at which the writer reports its progress to the cluster.
@@ -39,7 +39,7 @@ pub struct FollowOptions {
     pub queued_segments: usize,
 }
 
-impl Default for FollowOptions {
+impl Default for ArchiveOptions {
     fn default() -> Self {
         Self {
             read_every: Nanos::millis(50),
@@ -62,7 +62,7 @@ pub enum Task {
     Read(BackupRequest),
     Write(BackupRequest),
     Store(Object, Bytes),
-    /// Store a backup as [`Object::Base`]. Then, if [`FollowOptions::keep_for`] is set, list the archive's objects.
+    /// Store a backup as [`Object::Base`]. Then, if [`ArchiveOptions::keep_for`] is set, list the archive's objects.
     TakeBase,
     Delete(Object),
     /// Read the object back.
@@ -71,7 +71,7 @@ pub enum Task {
 
 /// The result of a task that has succeeded.
 #[derive(Default, Debug)]
-pub struct Done {
+pub struct TaskResult {
     /// The cluster's reply, if the task was a read or a write.
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
@@ -79,27 +79,27 @@ pub struct Done {
     /// The objects that [`Task::TakeBase`] has listed. Without this listing, the writer would not know of some objects
     /// and would never prune them: a base that was stored although its task failed, or a segment that arrived late from
     /// an earlier writer.
-    pub listed: Vec<Object>,
+    pub listed_objects: Vec<Object>,
 }
 
-/// A problem to report to the operator. The writer continues, except after [`FollowError::Diverged`].
+/// A problem to report to the operator. The writer continues, except after [`ArchiveWriterError::Diverged`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FollowError {
+pub enum ArchiveWriterError {
     /// The cluster no longer has the changes after this point.
     #[error(
         "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
          base",
-        time = .0.time_of_day(),
+        time = .0.wall_clock_time(),
         revision = .0.revision
     )]
-    Outrun(Point),
+    ChangesCompacted(Point),
     /// The archive has changes up to this point, but the cluster has lost some of them. The cluster reuses their
     /// positions for new changes.
     #[error(
         "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
          because it was started from an old copy of its data. Keep this archive, and start a new one at \
          another path",
-        time = .0.time_of_day(),
+        time = .0.wall_clock_time(),
         revision = .0.revision
     )]
     Diverged(Point),
@@ -123,12 +123,13 @@ struct Timers {
 /// Reads the stream of changes from a cluster, and maintains the archive.
 #[derive(Debug)]
 pub struct ArchiveWriter {
-    options: FollowOptions,
+    options: ArchiveOptions,
     /// The objects that are known to be stored.
     catalog: Catalog,
     verifier: Verifier,
-    /// When this writer started, by the monotonic clock and as a time of day.
-    started: (Time, UnixTime),
+    started_at: Time,
+    /// The time of day at `started_at`.
+    started_at_wall_clock: UnixTime,
     /// The time of the oldest base, before this writer has pruned any.
     oldest_time: Option<UnixTime>,
     timers: Timers,
@@ -136,10 +137,11 @@ pub struct ArchiveWriter {
     open_segment: Option<Period>,
     /// The encoded pages of `open_segment`.
     pages: Vec<u8>,
-    /// When the previous segment was sealed, and whether that segment was empty.
-    sealed: (Time, bool),
+    /// When the previous segment was sealed.
+    last_sealed_at: Time,
+    was_last_segment_empty: bool,
     /// The sealed segments that wait to be stored, oldest first.
-    queue: VecDeque<(Period, Bytes)>,
+    sealed_segments: VecDeque<(Period, Bytes)>,
     /// New segments are useless until there is a base at this position or later.
     needs_base_from: Option<u64>,
     /// Whether the cluster may have diverged from the archive. A successful read clears this flag. No base is taken
@@ -161,26 +163,28 @@ pub struct ArchiveWriter {
 
 impl ArchiveWriter {
     /// Creates a writer that continues the archive with this catalog, which may be empty.
-    pub fn new(options: FollowOptions, catalog: Catalog, now: Time, time_of_day: UnixTime) -> Self {
+    pub fn new(options: ArchiveOptions, catalog: Catalog, now: Time, wall_clock_time: UnixTime) -> Self {
         let base = catalog.bases.last().copied();
         // Without segments, the stream starts at the first base. Starting at a later base would leave a gap.
         let last = catalog.segments.last().map(|segment| segment.end).or(catalog.bases.first().copied());
         let is_after_gap = |position: &u64| catalog.end().is_none_or(|end| end.position < *position);
         Self {
             options,
-            started: (now, time_of_day),
+            started_at: now,
+            started_at_wall_clock: wall_clock_time,
             oldest_time: None,
             timers: Timers { read: now, write: now, store: now, base: now, delete: now, verify: now },
             verifier: Verifier::default(),
             open_segment: last.map(|last| Period { start: last, end: last }),
             pages: Vec::new(),
-            sealed: (now, false),
-            queue: VecDeque::new(),
+            last_sealed_at: now,
+            was_last_segment_empty: false,
+            sealed_segments: VecDeque::new(),
             needs_base_from: last.map(|last| last.position).filter(is_after_gap),
             may_have_diverged: last.is_some(),
             unverified_base: base.filter(|base| last.is_some_and(|last| last.position < base.position)),
             next_periodic_base: base
-                .map_or(now, |base| now + options.base_every - time_of_day.since(base.time_of_day())),
+                .map_or(now, |base| now + options.base_every - wall_clock_time.since(base.wall_clock_time())),
             base_retry_delay: options.retry_after,
             reads_left: None,
             reported_position: None,
@@ -196,12 +200,12 @@ impl ArchiveWriter {
     }
 
     pub fn is_drained(&self) -> bool {
-        self.reads_left == Some(0) && self.queue.is_empty() && !self.needs_base()
+        self.reads_left == Some(0) && self.sealed_segments.is_empty() && !self.needs_base()
     }
 
     /// Whether all changes that were read are stored.
     pub fn is_flushed(&self) -> bool {
-        self.pages.is_empty() && self.queue.is_empty()
+        self.pages.is_empty() && self.sealed_segments.is_empty()
     }
 
     fn needs_base(&self) -> bool {
@@ -210,7 +214,7 @@ impl ArchiveWriter {
         self.needs_base_from.is_some() || self.verifier.broken_at.is_some_and(is_behind)
     }
 
-    /// The tasks to begin. The driver calls this after each task, and at least every [`FollowOptions::read_every`].
+    /// The tasks to begin. The driver calls this after each task, and at least every [`ArchiveOptions::read_every`].
     pub fn poll(&mut self, now: Time) -> Vec<Task> {
         if self.is_segment_due(now) {
             self.seal(now);
@@ -219,7 +223,7 @@ impl ArchiveWriter {
         let try_begin = |timer: &mut Time| *timer <= now && mem::replace(timer, Time::NEVER) <= now;
         let mut tasks = Vec::new();
         if let Some(open_segment) = self.open_segment {
-            let may_read = self.queue.len() < self.options.queued_segments && self.reads_left != Some(0);
+            let may_read = self.sealed_segments.len() < self.options.queued_segments && self.reads_left != Some(0);
             if may_read && try_begin(&mut self.timers.read) {
                 let Point { position, time, .. } = self.unverified_base.unwrap_or(open_segment.end);
                 tasks.push(Task::Read(BackupRequest::Read { position, time }));
@@ -236,7 +240,7 @@ impl ArchiveWriter {
         let has_progress_to_report =
             !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
         let is_due = has_progress_to_report
-            || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
+            || now + self.options.segment_every >= self.last_sealed_at + self.options.empty_segment_every;
         if is_due && try_begin(&mut self.timers.write) {
             self.reported_position = position;
             self.report_floor = self.report_floor.max(restorable);
@@ -244,12 +248,12 @@ impl ArchiveWriter {
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
         }
-        if let Some((segment, content)) = self.queue.front().filter(|_| try_begin(&mut self.timers.store)) {
+        if let Some((segment, content)) = self.sealed_segments.front().filter(|_| try_begin(&mut self.timers.store)) {
             tasks.push(Task::Store(Object::Segment(*segment), content.clone()));
         }
-        tasks.extend(self.expired(now).filter(|_| try_begin(&mut self.timers.delete)).map(Task::Delete));
+        tasks.extend(self.next_to_prune(now).filter(|_| try_begin(&mut self.timers.delete)).map(Task::Delete));
         if try_begin(&mut self.timers.verify) {
-            match self.verifier.due(&self.catalog, now, self.options.verify_every) {
+            match self.verifier.next_to_verify(&self.catalog, now, self.options.verify_every) {
                 Some(object) => tasks.push(Task::Verify(object)),
                 None => self.timers.verify = now + self.options.retry_after,
             }
@@ -259,44 +263,45 @@ impl ArchiveWriter {
 
     /// An object that has expired by both the cluster's clock and the local clock. Both are checked so that a single
     /// wrong clock cannot cause an early deletion.
-    fn expired(&mut self, now: Time) -> Option<Object> {
+    fn next_to_prune(&mut self, now: Time) -> Option<Object> {
         let keep_for = self.options.keep_for?;
         let end = self.open_segment?.end;
         // The lower bound ensures that a local clock that is far behind delays pruning, but does not prevent it
         // forever.
         let floor = *self.oldest_time.get_or_insert(self.catalog.bases.first()?.time);
-        let local_time = self.started.1.shifted(end.shift.saturating_neg()).max(floor) + now.since(self.started.0);
+        let local_time =
+            self.started_at_wall_clock.shifted(end.shift.saturating_neg()).max(floor) + now.since(self.started_at);
         let time =
             self.catalog.time_of_base_aged(keep_for, local_time.min(end.time), self.options.base_every.times(2))?;
-        self.verifier.expired(&self.catalog, time)
+        self.verifier.next_to_prune(&self.catalog, time)
     }
 
     fn is_idle(&self) -> bool {
-        let (_, was_empty) = self.sealed;
         // The first empty segment does not wait for `empty_segment_every`. That segment proves that the archive has all
         // changes with the same timestamp as the last stored change.
-        was_empty && self.pages.is_empty()
+        self.was_last_segment_empty && self.pages.is_empty()
     }
 
     fn is_segment_due(&self, now: Time) -> bool {
-        let (sealed_at, _) = self.sealed;
         let interval = if self.is_idle() { self.options.empty_segment_every } else { self.options.segment_every };
-        self.pages.len() >= self.options.segment_bytes || self.queue.is_empty() && now >= sealed_at + interval
+        self.pages.len() >= self.options.segment_bytes
+            || self.sealed_segments.is_empty() && now >= self.last_sealed_at + interval
     }
 
     fn seal(&mut self, now: Time) {
         let Some(open_segment) = self.open_segment.as_mut().filter(|period| period.start < period.end) else { return };
         let mut content = mem::take(&mut self.pages);
-        self.sealed = (now, content.is_empty());
+        self.last_sealed_at = now;
+        self.was_last_segment_empty = content.is_empty();
         content.extend(Object::Segment(*open_segment).checksum(self.catalog.cluster, &content));
-        self.queue.push_back((*open_segment, content.into()));
+        self.sealed_segments.push_back((*open_segment, content.into()));
         open_segment.start = open_segment.end;
     }
 
     /// Records the result of a task. `done` is `None` if the task has failed.
-    pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
+    pub fn finish(&mut self, now: Time, task: &Task, done: Option<TaskResult>) -> Result<(), ArchiveWriterError> {
         let has_succeeded = done.is_some();
-        let Done { reply, base, verdict, listed } = done.unwrap_or_default();
+        let TaskResult { reply, base, verdict, listed_objects: listed } = done.unwrap_or_default();
         // A listing may contain an object that was pruned meanwhile. That object is then deleted a second time.
         self.catalog.extend(listed);
         match task {
@@ -310,13 +315,13 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    fn on_read(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
+    fn on_read(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), ArchiveWriterError> {
         self.timers.read = now + self.options.retry_after;
         self.may_have_diverged = true;
         let (Some(reply), Some(open_segment)) = (reply, &mut self.open_segment) else { return Ok(()) };
         let end = self.unverified_base.unwrap_or(open_segment.end);
         match decode_page(reply) {
-            Ok(Some(_)) | Err(FollowError::Rejected(ExecutionError::Compacted(_)))
+            Ok(Some(_)) | Err(ArchiveWriterError::Rejected(ExecutionError::Compacted(_)))
                 if self.unverified_base.is_some() =>
             {
                 self.unverified_base = None;
@@ -336,20 +341,20 @@ impl ArchiveWriter {
                 }
                 Ok(())
             }
-            Err(FollowError::Rejected(ExecutionError::Compacted(_))) => {
+            Err(ArchiveWriterError::Rejected(ExecutionError::Compacted(_))) => {
                 self.seal(now);
                 let later_base = self.catalog.bases.last().filter(|base| base.position > end.position);
                 self.open_segment = later_base.map(|base| Period { start: *base, end: *base });
                 self.timers.read = now;
                 self.may_have_diverged = false;
-                Err(FollowError::Outrun(end))
+                Err(ArchiveWriterError::ChangesCompacted(end))
             }
-            Err(FollowError::Rejected(ExecutionError::TimeTooOld(_))) => Err(FollowError::Diverged(end)),
-            other => other.and(Err(FollowError::InvalidReply)),
+            Err(ArchiveWriterError::Rejected(ExecutionError::TimeTooOld(_))) => Err(ArchiveWriterError::Diverged(end)),
+            other => other.and(Err(ArchiveWriterError::InvalidReply)),
         }
     }
 
-    fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), FollowError> {
+    fn on_written(&mut self, now: Time, reply: Option<&[u8]>) -> Result<(), ArchiveWriterError> {
         self.timers.write = now + self.options.segment_every;
         self.reported_position = reply.and(self.reported_position);
         if let Some(Page { end, .. }) = reply.map_or(Ok(None), decode_page)?.filter(|_| self.open_segment.is_none()) {
@@ -362,7 +367,7 @@ impl ArchiveWriter {
     fn on_stored(&mut self, now: Time, has_succeeded: bool) {
         self.timers.store = if has_succeeded { now } else { now + self.options.retry_after };
         if has_succeeded {
-            self.catalog.segments.extend(self.queue.pop_front().map(|(segment, _)| segment));
+            self.catalog.segments.extend(self.sealed_segments.pop_front().map(|(segment, _)| segment));
         }
     }
 
@@ -402,12 +407,12 @@ impl ArchiveWriter {
 
 /// Decodes the page in a reply. Returns `None` for a reply without a page, such as [`Reply::Summary`] for a retried
 /// write.
-fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, FollowError> {
-    match Reply::decode(reply).map_err(|_| FollowError::InvalidReply)? {
+fn decode_page(reply: &[u8]) -> Result<Option<Page<'_>>, ArchiveWriterError> {
+    match Reply::decode(reply).map_err(|_| ArchiveWriterError::InvalidReply)? {
         Reply::Outcomes(outcomes) => {
             Ok(if let [OperationReply::Stream(page)] = outcomes[..] { Some(page) } else { None })
         }
-        Reply::Rejected(error) => Err(FollowError::Rejected(error)),
+        Reply::Rejected(error) => Err(ArchiveWriterError::Rejected(error)),
         Reply::Summary(_) => Ok(None),
     }
 }

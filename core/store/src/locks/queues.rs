@@ -113,9 +113,10 @@ impl LockListing {
         let mut nested_tokens: Vec<Revision> =
             nested.flat_map(|(_, rows)| rows.keys().map(|(token, _)| *token)).collect();
         nested_tokens.sort_unstable();
-        let is_holder = |(ahead, participant): &(usize, Participant<'_>)| {
-            let ahead = ahead + nested_tokens.partition_point(|token| *token < participant.token);
-            ahead < permits as usize && permits_of(participant) == permits
+        let is_holder = |(participants_ahead, participant): &(usize, Participant<'_>)| {
+            let participants_ahead =
+                participants_ahead + nested_tokens.partition_point(|token| *token < participant.token);
+            participants_ahead < permits as usize && permits_of(participant) == permits
         };
         let holder_count = rows.values().map(|row| Participant::of(row)).enumerate().take_while(is_holder).count();
         Queue { name, kind, permits, holder_count, nested_count: nested_tokens.len(), rows }

@@ -82,7 +82,7 @@ impl Contender {
         if has_written && self.waiter.own_key().is_none() {
             return ContenderState::Lost;
         }
-        let is_rejected = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
+        let is_rejected = matches!(outcome, Outcome::NotDone { reason: WhyNotDone::Refused(_) });
         match (result, self.waiter.fence()) {
             (Err(WaitError::LeaseNotFound | WaitError::Fatal(_)), _) => ContenderState::Failed,
             _ if is_rejected => ContenderState::Failed,
@@ -93,7 +93,7 @@ impl Contender {
     }
 
     /// The transaction that deletes `key` if no contender can have won with it.
-    fn cleanup(&self, key: &OwnKey) -> Transaction {
+    fn cleanup_transaction(&self, key: &OwnKey) -> Transaction {
         // If this adopter's write has not been confirmed, it may still be in flight, so only the key's identity is
         // checked. Otherwise the key must be unchanged, because a later write means that another contender has adopted
         // it.
@@ -116,7 +116,7 @@ impl Contender {
 
     fn release(&mut self, context: &mut StepContext) {
         if let Some(key) = self.waiter.own_key().filter(|_| !matches!(self.state, ContenderState::Won(_))) {
-            let payload = encode_list(&[self.cleanup(key).operation()]).into();
+            let payload = encode_list(&[self.cleanup_transaction(key).operation()]).into();
             // Id 0 is free, because the waiter's requests have odd ids.
             let request = OperationId(0);
             let deadline = context.now + RELEASE_TIMEOUT;

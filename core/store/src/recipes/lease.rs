@@ -106,7 +106,7 @@ impl LeaseKeeper {
     }
 
     /// Starts again with a new lease id, because the current lease does not exist or its id is already taken.
-    pub fn replace(&mut self) {
+    pub fn restart_with_new_id(&mut self) {
         self.lease = random_lease_id(&mut self.rng);
         self.stage = LeaseStage::Grant;
         self.valid_until = Time::ZERO;
@@ -165,7 +165,7 @@ impl LeaseKeeper {
             (LeaseStage::Grant, RecipeReply::Done(_, crate::OperationReply::Granted { ttl, .. })) => {
                 self.confirm(sent_at, ttl)
             }
-            (LeaseStage::Grant, RecipeReply::Rejected(ExecutionError::LeaseExists(_))) => self.replace(),
+            (LeaseStage::Grant, RecipeReply::Rejected(ExecutionError::LeaseExists(_))) => self.restart_with_new_id(),
             (LeaseStage::Grant, RecipeReply::Failed { is_outcome_unknown, .. }) => {
                 if is_outcome_unknown {
                     self.stage = LeaseStage::Refresh;
@@ -177,7 +177,7 @@ impl LeaseKeeper {
                         self.latency = context.now.since(sent_at);
                         self.confirm(sent_at, ttl)
                     }
-                    _ => self.replace(),
+                    _ => self.restart_with_new_id(),
                 }
             }
             (LeaseStage::Refresh, RecipeReply::Failed { .. }) => {}

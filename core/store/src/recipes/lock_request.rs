@@ -23,7 +23,7 @@ pub struct LockRequestOptions {
 
 /// A lock that is held.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Holding {
+pub struct LockOwnership {
     pub lease: LeaseId,
     /// The key and the fencing token that prove ownership of the lock. `None` if only a lease is held.
     pub fence: Option<Fence>,
@@ -33,7 +33,7 @@ pub struct Holding {
 
 /// The reason why a lock request has finished, whether or not the lock was ever held.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum EndReason {
     Released,
     /// The lock was held and then lost: either its lease was not refreshed in time, or its lease or key was deleted.
     Lost,
@@ -73,8 +73,8 @@ impl LockRequest {
         }
     }
 
-    /// The most recently reported [`Holding`], if the lock is held.
-    fn holding(&self) -> Option<&Holding> {
+    /// The most recently reported [`LockOwnership`], if the lock is held.
+    fn holding(&self) -> Option<&LockOwnership> {
         match &self.last_report {
             Some(Report::Held(holding) | Report::Unconfirmed(holding)) => Some(holding),
             _ => None,
@@ -85,7 +85,7 @@ impl LockRequest {
         matches!(self.last_report, Some(Report::Ended(_)))
     }
 
-    fn end(&mut self, context: &mut StepContext, end: End) {
+    fn end(&mut self, context: &mut StepContext, end: EndReason) {
         if self.has_ended() {
             return;
         }
@@ -112,14 +112,14 @@ impl LockRequest {
                 }
                 match result {
                     Ok(()) => {}
-                    Err(WaitError::LeaseNotFound) => self.lease.replace(),
-                    Err(WaitError::Fatal(reason)) => self.end(context, End::Failed(reason)),
+                    Err(WaitError::LeaseNotFound) => self.lease.restart_with_new_id(),
+                    Err(WaitError::Fatal(reason)) => self.end(context, EndReason::Failed(reason)),
                 }
             }
             (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.on_deletions(watch, &payload),
             (RecipeInput::WatchEnded { watch }, Some(waiter)) => waiter.on_watch_ended(watch),
             (RecipeInput::Proclaim { value }, Some(waiter)) => waiter.set_value(value),
-            (RecipeInput::Release, _) => self.end(context, End::Released),
+            (RecipeInput::Release, _) => self.end(context, EndReason::Released),
             _ => {}
         }
     }
@@ -134,17 +134,17 @@ impl LockRequest {
         let is_holder = self.waiter.is_none() || fence.is_some();
         let until = self.lease.valid_until();
         let new_holding =
-            lease.filter(|_| is_holder && context.now < until).map(|lease| Holding { lease, fence, until });
+            lease.filter(|_| is_holder && context.now < until).map(|lease| LockOwnership { lease, fence, until });
         match (self.holding(), new_holding) {
             (Some(before), Some(after)) if (before.lease, &before.fence) != (after.lease, &after.fence) => {
-                self.end(context, End::Lost);
+                self.end(context, EndReason::Lost);
             }
             (_, Some(holding)) if self.lease.unconfirmed_at() <= context.now => {
                 self.report(context, Report::Unconfirmed(holding))
             }
             (_, Some(holding)) => self.report(context, Report::Held(holding)),
-            (Some(_), None) => self.end(context, End::Lost),
-            (None, None) if self.acquire_deadline <= context.now => self.end(context, End::TimedOut),
+            (Some(_), None) => self.end(context, EndReason::Lost),
+            (None, None) if self.acquire_deadline <= context.now => self.end(context, EndReason::TimedOut),
             (None, None) => {
                 if let Some(predecessor) = self.waiter.as_ref().and_then(Waiter::predecessor).cloned() {
                     self.report(context, Report::Waiting { predecessor });
@@ -165,7 +165,7 @@ impl Recipe for LockRequest {
         // The application stops relying on the lock at `until`, so a response that arrives after that time must not
         // make the lock count as held again.
         if self.holding().is_some_and(|holding| holding.until <= now) {
-            self.end(context, End::Lost);
+            self.end(context, EndReason::Lost);
         }
         self.process(context, input);
         if !self.has_ended() {

@@ -5,7 +5,8 @@
 //! and opens its watches through a client. So the simulator, the Rust client, `ios lock` and the gateway for etcd run
 //! the same code.
 //!
-//! - [`LockRequest`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
+//! - [`LockRequest`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a
+//!   semaphore.
 //! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as in etcd.
 //! - [`Observer`] reports the leader of an election, and changes of the leader or of its value.
 //!
@@ -29,7 +30,7 @@ mod waiter;
 mod requests;
 
 pub use contender::{Contender, ContenderState};
-pub use lock_request::{End, Holding, LockRequest, LockRequestOptions};
+pub use lock_request::{EndReason, LockOwnership, LockRequest, LockRequestOptions};
 pub use observer::{Leader, Observer};
 pub use waiter::{Fence, PERMITS_MAX, Target};
 
@@ -105,20 +106,20 @@ pub enum RecipeOutput {
 pub enum Report {
     /// Other participants are ahead in the queue. `predecessor` is the key just ahead of this participant's key.
     Waiting { predecessor: Bytes },
-    /// The lock or lease is held until the time in the `Holding`. Reported again after each refresh.
-    Held(Holding),
+    /// The lock or lease is held until the time in the `LockOwnership`. Reported again after each refresh.
+    Held(LockOwnership),
     /// The lock or lease is still held, but a refresh has had no response for a third of the time to live.
-    Unconfirmed(Holding),
+    Unconfirmed(LockOwnership),
     /// A request has failed and will be retried.
-    Retrying { why: String },
+    Retrying { reason: String },
     /// The value in this participant's key was replaced, at this revision.
     Proclaimed { revision: Revision },
     /// The new value was rejected, and the key keeps its previous value.
-    NotProclaimed { why: Rejection },
+    NotProclaimed { reason: Rejection },
     /// The leader of an observed election, or `None` if there is none.
     Leader(Option<Leader>),
     /// The lock or lease is no longer held, or never was.
-    Ended(End),
+    Ended(EndReason),
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! candidate's key. After any event it reads the leader again, so it may skip a value that is replaced quickly.
 
 use super::{
-    End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
+    EndReason, Fence, Recipe, RecipeInput, RecipeOutput, Report,
     requests::{LINEARIZABLE_READ, RecipeReply, Requests, StepContext, Watcher, unexpected_response},
     waiter::name_in_use,
 };
@@ -83,7 +83,7 @@ impl Observer {
         Self { accepts_any_key: true, ..Self::new(name) }
     }
 
-    fn end(&mut self, context: &mut StepContext, end: End) {
+    fn end(&mut self, context: &mut StepContext, end: EndReason) {
         context.report(Report::Ended(end));
         self.watcher.close(context);
         self.stage = ObserverStage::Ended;
@@ -107,7 +107,7 @@ impl Observer {
             RecipeReply::Rejected(error) => error.to_string(),
             RecipeReply::Fatal(reason) => reason,
         };
-        self.end(context, End::Failed(failure));
+        self.end(context, EndReason::Failed(failure));
     }
 
     fn report_and_watch(&mut self, context: &mut StepContext, leader: Option<Leader>, from: Revision) {
@@ -141,7 +141,7 @@ impl Recipe for Observer {
                 self.stage = ObserverStage::Read;
             }
             RecipeInput::WatchEnded { watch } if self.watcher.on_ended(watch) => self.stage = ObserverStage::Read,
-            RecipeInput::Release => self.end(context, End::Released),
+            RecipeInput::Release => self.end(context, EndReason::Released),
             _ => {}
         }
         if self.stage == ObserverStage::Read && self.requests.is_ready(now) {

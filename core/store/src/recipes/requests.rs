@@ -109,7 +109,7 @@ impl Requests {
         self.not_before = Time::ZERO;
         if let RecipeReply::Failed { reason, .. } = &reply {
             self.not_before = sent_at + RETRY_DELAY;
-            context.report(Report::Retrying { why: reason.clone() });
+            context.report(Report::Retrying { reason: reason.clone() });
         } else {
             self.superseded.retain(|id, _| *id > request);
         }
@@ -190,22 +190,22 @@ impl<'a> RecipeReply<'a> {
             },
             // The denied key has a random suffix, so the message explains that a permission for that key alone would
             // not help.
-            Outcome::NotDone { why: WhyNotDone::Refused(Rejection::Denied(denial)) } if denial.reason().is_some() => {
+            Outcome::NotDone { reason: WhyNotDone::Refused(Rejection::Denied(denial)) }
+                if denial.reason().is_some() =>
+            {
                 RecipeReply::Fatal(alloc::format!(
                     "{denial}; a lock or election needs its rights on the whole prefix NAME/"
                 ))
             }
-            Outcome::NotDone { why: reason @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
+            Outcome::NotDone { reason: reason @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 RecipeReply::Fatal(reason.to_string())
             }
             // Retry even after a response from another cluster: in an outage, a misconfigured endpoint might be the
             // only one that responds.
-            Outcome::NotDone { why: reason } => {
+            Outcome::NotDone { reason } => {
                 RecipeReply::Failed { is_outcome_unknown: false, reason: reason.to_string() }
             }
-            Outcome::Unknown { why: reason } => {
-                RecipeReply::Failed { is_outcome_unknown: true, reason: reason.to_string() }
-            }
+            Outcome::Unknown { reason } => RecipeReply::Failed { is_outcome_unknown: true, reason: reason.to_string() },
         }
     }
 }

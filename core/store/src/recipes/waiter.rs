@@ -19,8 +19,8 @@ use super::{
     requests::{LINEARIZABLE_READ, RecipeReply, Requests, StepContext, Watcher, unexpected_response},
 };
 use crate::{
-    Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
-    SortBy, Transaction, Watch, codec::encode_list, locks::PERMITS_SEPARATOR,
+    Compare, Event, ExecutionError, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, RangeResult,
+    Relation, SortBy, Transaction, Watch, codec::encode_list, locks::PERMITS_SEPARATOR,
 };
 use alloc::{
     format,
@@ -332,7 +332,7 @@ impl Waiter {
     ) -> Result<(), WaitError> {
         let Some((_, reply)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         let (kind, value) = self.pending.clone();
-        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(rejection) }) = (kind, outcome) {
+        if let (RequestKind::Proclaim, Outcome::NotDone { reason: WhyNotDone::Refused(rejection) }) = (kind, outcome) {
             self.keep_previous_value(context, value, rejection.clone());
             return Ok(());
         }
@@ -367,7 +367,7 @@ impl Waiter {
                 own_key.has_unknown_write = false;
                 own_key.is_own_write = true;
                 context.report(match own_key.rejected_write.take() {
-                    Some((_, reason)) => Report::NotProclaimed { why: reason },
+                    Some((_, reason)) => Report::NotProclaimed { reason },
                     None => Report::Proclaimed { revision },
                 });
             }
@@ -381,7 +381,7 @@ impl Waiter {
 
     /// Handles a transaction that read this participant's key instead of writing it. `value` is what the transaction
     /// was meant to write.
-    fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
+    fn process_own_key(&mut self, context: &mut StepContext, found: &RangeResult<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
         let (Some(own_key), Some(found)) = (&mut self.own_key, &found) else { return self.own_key = found };
         if own_key.fence != found.fence {
@@ -403,7 +403,7 @@ impl Waiter {
         if own_key.value == wanted_value {
             context.report(Report::Proclaimed { revision: own_key.modified });
         } else if let Some(reason) = rejection {
-            context.report(Report::NotProclaimed { why: reason });
+            context.report(Report::NotProclaimed { reason });
         }
     }
 
@@ -417,11 +417,11 @@ impl Waiter {
         let is_latest_value = self.target.value == rejected_value;
         match own_key.rejected_write.take() {
             // The rewrite of the previous value was rejected too.
-            Some((_, rejection)) => context.report(Report::NotProclaimed { why: rejection }),
+            Some((_, rejection)) => context.report(Report::NotProclaimed { reason: rejection }),
             None if is_latest_value && own_key.has_unknown_write => {
                 own_key.rejected_write = Some((rejected_value, rejection))
             }
-            None => context.report(Report::NotProclaimed { why: rejection }),
+            None => context.report(Report::NotProclaimed { reason: rejection }),
         }
         if is_latest_value {
             self.target.value = own_key.value.clone();
@@ -434,7 +434,7 @@ impl Waiter {
         &mut self,
         context: &mut StepContext,
         revision: Revision,
-        queue: &Found<'_>,
+        queue: &RangeResult<'_>,
     ) -> Result<(), WaitError> {
         let is_own = |pair: &Pair<'_>| self.own_key.as_ref().is_some_and(|own_key| own_key.matches(pair));
         if !queue.first().as_ref().is_some_and(is_own) {
@@ -463,14 +463,14 @@ impl Waiter {
         }
         let own_key = self.own_key.as_mut().expect("the key was found above");
         let permits = self.target.permits as usize;
-        let ahead = queue.pairs.items().skip(1).take(permits);
-        let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
-        own_key.is_holder = ahead.len() < permits && !has_permit_conflict;
+        let keys_ahead = queue.pairs.items().skip(1).take(permits);
+        let mut keys_ahead = keys_ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
+        own_key.is_holder = keys_ahead.len() < permits && !has_permit_conflict;
         own_key.is_stale = false;
         if own_key.is_holder {
-            ahead = vec![own_key.fence.key.clone()];
+            keys_ahead = vec![own_key.fence.key.clone()];
         }
-        self.watch(context, ahead, revision.next());
+        self.watch(context, keys_ahead, revision.next());
         Ok(())
     }
 
@@ -491,18 +491,18 @@ impl Waiter {
             event.is_none_or(|event| self.watched_keys.iter().any(|key| key == event.pair.key))
         };
         if self.watcher.is_open(watch) && List::new(events).into_iter().any(is_relevant) {
-            self.read_again();
+            self.mark_queue_stale();
         }
     }
 
     pub fn on_watch_ended(&mut self, watch: WatchId) {
         if self.watcher.on_ended(watch) {
-            self.read_again();
+            self.mark_queue_stale();
         }
     }
 
     /// Marks the queue as stale, so that the next request reads it again.
-    fn read_again(&mut self) {
+    fn mark_queue_stale(&mut self) {
         if let Some(own_key) = &mut self.own_key {
             own_key.is_stale = true;
         }

@@ -108,14 +108,14 @@ impl Codec<'_> for Metadata {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperationReply<'a> {
     /// Range: the keys that were found.
-    Found(Found<'a>),
+    Found(RangeResult<'a>),
     /// Put: the value was written.
     Written {
         /// The previous entry, if it was requested and existed.
         previous: Option<Pair<'a>>,
     },
     /// Delete: the keys that were deleted.
-    Deleted(Found<'a>),
+    Deleted(RangeResult<'a>),
     /// For an increment, the new value. For `RevisionAt`, the store's revision at the requested time.
     Number(i64),
     /// Sequential put: the key that was created.
@@ -162,7 +162,7 @@ pub enum OperationReply<'a> {
 
 /// Keys that were found or deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Found<'a> {
+pub struct RangeResult<'a> {
     /// The number of keys that were found or deleted. It is set even if no pairs were requested.
     pub count: u64,
     pub pairs: List<'a, Pair<'a>>,
@@ -172,7 +172,7 @@ pub struct Found<'a> {
     pub next: &'a [u8],
 }
 
-impl<'a> Found<'a> {
+impl<'a> RangeResult<'a> {
     pub fn first(&self) -> Option<Pair<'a>> {
         self.pairs.items().next()
     }
@@ -257,11 +257,11 @@ pub enum ExecutionError {
     Full(u64),
     /// The cluster's clocks were stepped, so the requested time is ambiguous. Contains the lowest and the highest
     /// revision that it may refer to.
-    #[error(fmt = doubtful_time)]
+    #[error(fmt = describe_ambiguous_time)]
     DoubtfulTime([Revision; 2]),
 }
 
-pub(crate) fn doubtful_time([low, high]: &[Revision; 2], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(crate) fn describe_ambiguous_time([low, high]: &[Revision; 2], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(f, "that time is doubtful, because a clock was wrong; give a revision instead, near {low}")?;
     if low == high { Ok(()) } else { write!(f, " or {high}") }
 }
@@ -474,20 +474,20 @@ fn decode_outcome<'a>(input: &mut Cursor<'a>, depth_left: usize) -> Option<Opera
     })
 }
 
-fn decode_found<'a>(input: &mut Cursor<'a>) -> Option<Found<'a>> {
-    Some(Found { count: input.u64()?, pairs: decode_list(input)?, more: input.flag()?, next: input.bytes()? })
+fn decode_found<'a>(input: &mut Cursor<'a>) -> Option<RangeResult<'a>> {
+    Some(RangeResult { count: input.u64()?, pairs: decode_list(input)?, more: input.flag()?, next: input.bytes()? })
 }
 
 fn decode_list<'a, T: Codec<'a>>(input: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(input.bytes()?)).filter(|list| list.is_valid())
 }
 
-/// Maximum total bytes of the continuation keys ([`Found::next`]) in one reply. Enough for two keys of the maximum
-/// size.
+/// Maximum total bytes of the continuation keys ([`RangeResult::next`]) in one reply. Enough for two keys of the
+/// maximum size.
 const NEXT_KEY_BYTES_MAX: usize = 20 << 20;
 
 /// Writes the reply to one request.
-pub(super) struct Writer<'a> {
+pub(super) struct ReplyWriter<'a> {
     out: &'a mut Vec<u8>,
     /// The work of this request.
     pub meter: &'a Meter,
@@ -511,7 +511,7 @@ pub(super) struct Writer<'a> {
     pub idle_time: Nanos,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> ReplyWriter<'a> {
     pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits, meter: &'a Meter) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
@@ -553,13 +553,13 @@ impl<'a> Writer<'a> {
         let is_exempt = core::mem::take(&mut self.next_item_may_exceed_limit);
         let bytes = if is_exempt { bytes.min(self.bytes_left) } else { bytes };
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
-        self.meter.charge(work::SKIP + work::copying(bytes));
+        self.meter.charge(work::SKIP + work::cost_of_copying(bytes));
         Ok(())
     }
 
     fn reserve_next_key(&mut self, key: &[u8]) -> Result<(), ExecutionError> {
         self.next_key_bytes_left = self.next_key_bytes_left.checked_sub(key.len()).ok_or(ExecutionError::TooLarge)?;
-        self.meter.charge(work::copying(key.len()));
+        self.meter.charge(work::cost_of_copying(key.len()));
         Ok(())
     }
 
@@ -569,7 +569,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Counts a key that the request visits.
-    pub fn visit(&mut self) -> Result<(), ExecutionError> {
+    pub fn charge_visit(&mut self) -> Result<(), ExecutionError> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
         self.check_work()
     }
@@ -587,7 +587,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the outcome of a put. Without a previous entry, the list of entries is empty: four zero length bytes.
-    pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
+    pub fn write_put_result(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
         let Some(pair) = previous else {
             self.out.extend_from_slice(&[WRITTEN, 0, 0, 0, 0]);
             return Ok(());
@@ -598,65 +598,65 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    pub fn number(&mut self, number: i64) {
+    pub fn write_number(&mut self, number: i64) {
         self.out.push(NUMBER);
         push_words(self.out, [number.cast_unsigned()]);
     }
 
-    pub fn created_key(&mut self, key: &[u8]) {
+    pub fn write_created_key(&mut self, key: &[u8]) {
         self.out.push(CREATED_KEY);
         push_bytes(self.out, key);
     }
 
-    pub fn sizes(&mut self, page: crate::SizePage<'_>) {
+    pub fn write_sizes(&mut self, page: crate::SizePage<'_>) {
         push_tagged(self.out, SIZES, &page);
     }
 
-    pub fn undo_plan(&mut self, page: PlanPage<'_>) {
+    pub fn write_undo_plan(&mut self, page: PlanPage<'_>) {
         push_tagged(self.out, UNDO_PLAN, &page);
     }
 
-    pub fn lease_page(&mut self, page: LeasePage<'_>) {
+    pub fn write_lease_page(&mut self, page: LeasePage<'_>) {
         push_tagged(self.out, LEASE_PAGE, &page);
     }
 
-    pub fn granted(&mut self, lease: LeaseId, ttl: Nanos) {
+    pub fn write_granted(&mut self, lease: LeaseId, ttl: Nanos) {
         self.out.push(GRANTED);
         push_words(self.out, [lease.0, ttl.0]);
     }
 
-    pub fn stream(&mut self, page: &Page<'_>) {
+    pub fn write_stream_page(&mut self, page: &Page<'_>) {
         self.out.push(STREAM);
         page.encode(self.out);
     }
 
-    pub fn auth(&mut self, result: Result<AuthReply, AuthError>) {
+    pub fn write_auth_result(&mut self, result: Result<AuthReply, AuthError>) {
         self.out.push(AUTH);
         result.unwrap_or_else(AuthReply::Failed).encode(self.out);
     }
 
-    pub fn changes(&mut self, page: &ChangePage<'_>) {
+    pub fn write_changes(&mut self, page: &ChangePage<'_>) {
         self.out.push(CHANGES);
         page.encode(self.out);
     }
 
-    pub fn done(&mut self) {
+    pub fn write_done(&mut self) {
         self.out.push(DONE);
     }
 
     /// Writes a branch of a transaction, with the outcomes that `write` adds.
-    pub fn branch<T>(&mut self, succeeded: bool, write: impl FnOnce(&mut Self) -> T) -> T {
+    pub fn write_branch<T>(&mut self, succeeded: bool, write: impl FnOnce(&mut Self) -> T) -> T {
         self.out.extend_from_slice(&[BRANCH, u8::from(succeeded)]);
         self.length_prefixed(write)
     }
 
-    pub fn refreshed(&mut self, ttls: impl Iterator<Item = Nanos>) {
+    pub fn write_refreshed(&mut self, ttls: impl Iterator<Item = Nanos>) {
         self.out.push(REFRESHED);
         self.length_prefixed(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
     }
 
     /// Writes the outcome of a lease query, with as many keys as fit. Returns whether all keys fit.
-    pub fn lease<'k>(
+    pub fn write_lease<'k>(
         &mut self,
         [lease, ttl, left]: [u64; 3],
         mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
@@ -673,7 +673,7 @@ impl<'a> Writer<'a> {
         Ok(next.is_none())
     }
 
-    pub fn leases(&mut self, mut leases: impl Iterator<Item = LeaseId>) {
+    pub fn write_leases(&mut self, mut leases: impl Iterator<Item = LeaseId>) {
         self.out.extend_from_slice(&[LEASES, 0]);
         let more_offset = self.out.len() - 1;
         self.length_prefixed(|writer| {
@@ -686,10 +686,19 @@ impl<'a> Writer<'a> {
         self.out[more_offset] = u8::from(leases.next().is_some());
     }
 
-    /// Starts the outcome of a deletion if `deleted` is set, and of a range otherwise. The outcome begins with a
-    /// placeholder of 12 bytes, for the key count (u64) and the length of the list (u32).
-    pub fn pairs(&mut self, deleted: bool) -> PairsWriter<'_, 'a> {
-        self.out.push(if deleted { DELETED } else { FOUND });
+    /// Starts the outcome of a range.
+    pub fn begin_range(&mut self) -> PairsWriter<'_, 'a> {
+        self.begin_pairs(FOUND)
+    }
+
+    /// Starts the outcome of a deletion.
+    pub fn begin_deletion(&mut self) -> PairsWriter<'_, 'a> {
+        self.begin_pairs(DELETED)
+    }
+
+    /// Writes `tag` and a placeholder of 12 bytes, for the key count (u64) and the length of the list (u32).
+    fn begin_pairs(&mut self, tag: u8) -> PairsWriter<'_, 'a> {
+        self.out.push(tag);
         let start = self.out.len();
         self.out.extend_from_slice(&[0; 12]);
         PairsWriter { writer: self, start, count: 0 }
@@ -708,7 +717,7 @@ impl<'a> Writer<'a> {
 
 /// Writes the keys of one range or deletion.
 pub(super) struct PairsWriter<'w, 'a> {
-    writer: &'w mut Writer<'a>,
+    writer: &'w mut ReplyWriter<'a>,
     /// The offset of the placeholder for the key count and the list length, which `end` fills in.
     start: usize,
     count: u64,
@@ -725,8 +734,8 @@ impl PairsWriter<'_, '_> {
     }
 
     /// Counts a key that this range visits, whether or not the key is returned.
-    pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        self.writer.visit()
+    pub fn charge_visit(&mut self) -> Result<(), ExecutionError> {
+        self.writer.charge_visit()
     }
 
     /// Adds a pair, if it fits into the reply.

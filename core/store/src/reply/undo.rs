@@ -57,7 +57,7 @@ impl Action {
     };
 
     pub fn writes(self) -> bool {
-        self.obstacle().is_none()
+        self.skip_reason().is_none()
     }
 
     pub fn name(self) -> &'static str {
@@ -65,7 +65,7 @@ impl Action {
     }
 
     /// The reason why the key is left alone, or `None` if the undo changes the key.
-    pub fn obstacle(self) -> Option<&'static str> {
+    pub fn skip_reason(self) -> Option<&'static str> {
         Some(match self {
             Action::Restore | Action::Delete => return None,
             Action::Conflict => "it has changed since",

@@ -243,7 +243,7 @@ mod put_flags {
 }
 
 /// Builds a byte of flags. Each flag is set if its condition is true.
-pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
+pub(super) fn pack_flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
     conditions.iter().filter(|(_, holds)| *holds).fold(0, |flags, (flag, _)| flags | flag)
 }
 
@@ -251,7 +251,7 @@ impl<'a> Codec<'a> for Range<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         use range_flags::{AT, CONTINUATION, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
         let Range { keys, at, limit, order, part, modified, created, continuation } = *self;
-        let flags = flags([
+        let flags = pack_flags([
             (AT, at != Revision(0)),
             (LIMIT, limit != u32::MAX),
             (ORDER, order != Order::default()),
@@ -323,7 +323,7 @@ impl<'a> Codec<'a> for Put<'a> {
         use put_flags::{KEEP_LEASE, LEASE, PREVIOUS, VALUE};
         let Put { key, value, lease, previous } = *self;
         let keeps_lease = lease == PutLease::Keep;
-        out.push(flags([
+        out.push(pack_flags([
             (VALUE, value.is_some()),
             (LEASE, !keeps_lease && lease != PutLease::To(LeaseId::NONE)),
             (KEEP_LEASE, keeps_lease),

@@ -32,7 +32,7 @@
 //! Tags are shown in hexadecimal. Keys, values and lists are encoded as a length (u32) and that many bytes. Integers
 //! are little-endian. `flags` say which optional fields follow.
 
-use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags, leases::LeaseQuery, undo::PlanQuery};
+use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::pack_flags, leases::LeaseQuery, undo::PlanQuery};
 use crate::{
     ChangeQuery,
     auth::AuthRequest,
@@ -338,7 +338,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             Operation::Put(put) => push_tagged(out, PUT, &put),
             Operation::Delete { keys, limit, previous } => {
                 let is_limited = limit != u32::MAX;
-                let flags = flags([(delete_flags::LIMIT, is_limited), (delete_flags::PREVIOUS, previous)]);
+                let flags = pack_flags([(delete_flags::LIMIT, is_limited), (delete_flags::PREVIOUS, previous)]);
                 out.extend_from_slice(&[DELETE, flags]);
                 keys.encode(out);
                 if is_limited {

@@ -52,9 +52,9 @@ pub(super) struct Authors {
     /// Indexed by the id minus [`FIRST_ROW`].
     references: Vec<References>,
     /// The unused ids below [`Authors::next_new_id`].
-    free: BTreeSet<AuthorId>,
+    free_ids: BTreeSet<AuthorId>,
     /// The rows without holders, ordered by their last change.
-    idle: BTreeSet<(Revision, AuthorId)>,
+    rows_without_holders: BTreeSet<(Revision, AuthorId)>,
     rows_by_tenant: Shares,
     /// Rows that were removed from the table, by their id and the revision of their last change. They are kept while
     /// compacted changes that refer to them are still in memory. Not replicated.
@@ -63,7 +63,7 @@ pub(super) struct Authors {
     retired_by_age: BTreeSet<(Revision, AuthorId)>,
     /// A cache of the name that was looked up last, with its id if it has a row. The cache helps because consecutive
     /// requests often come from the same client.
-    recent: (Vec<u8>, Option<AuthorId>),
+    last_lookup: (Vec<u8>, Option<AuthorId>),
 }
 
 impl PartialEq for Authors {
@@ -76,7 +76,7 @@ impl Eq for Authors {}
 
 /// Splits an encoded name into the address, the user and the program name.
 #[inline]
-fn split(name: &[u8]) -> Option<[&[u8]; 3]> {
+fn split_name(name: &[u8]) -> Option<[&[u8]; 3]> {
     let ([address_len, user_len], rest) = name.split_first_chunk()?;
     let (address, rest) = rest.split_at_checked(usize::from(*address_len))?;
     let (user, program) = rest.split_at_checked(usize::from(*user_len))?;
@@ -84,7 +84,7 @@ fn split(name: &[u8]) -> Option<[&[u8]; 3]> {
 }
 
 fn author_of(name: &[u8]) -> Author<'_> {
-    split(name).map_or(Author::Unknown, Author::from_parts)
+    split_name(name).map_or(Author::Unknown, Author::from_parts)
 }
 
 fn tenant_of(name: &[u8]) -> Tenant {
@@ -128,12 +128,12 @@ impl Authors {
         id < FIRST_ROW || self.names.contains_key(&id)
     }
 
-    /// Finds or adds the row of an author. A new row is removed again by the next [`Authors::collect`], unless
-    /// something refers to the row by then.
+    /// Finds or adds the row of an author. A new row is removed again by the next [`Authors::remove_unreferenced`],
+    /// unless something refers to the row by then.
     #[inline]
     pub fn intern(&mut self, parts: [&[u8]; 3], rows_max: usize) -> AuthorId {
-        match &self.recent {
-            (name, Some(id)) if split(name) == Some(parts) => *id,
+        match &self.last_lookup {
+            (name, Some(id)) if split_name(name) == Some(parts) => *id,
             _ => self.find(parts).unwrap_or_else(|| self.add(parts, rows_max)),
         }
     }
@@ -143,7 +143,7 @@ impl Authors {
         if !(1..=usize::from(u8::MAX)).contains(&(address.len() + user.len() + program.len())) {
             return Some(UNKNOWN);
         }
-        let (name, id) = &mut self.recent;
+        let (name, id) = &mut self.last_lookup;
         name.clear();
         name.extend_from_slice(&[address.len() as u8, user.len() as u8]);
         parts.iter().for_each(|part| name.extend_from_slice(part));
@@ -156,7 +156,7 @@ impl Authors {
     #[cold]
     fn add(&mut self, [address, user, _]: [&[u8]; 3], rows_max: usize) -> AuthorId {
         let rows_max = rows_max.min((1 << ID_BITS) - usize::from(FIRST_ROW));
-        if self.names.len() + self.rows_by_tenant.of(tenant_of(&self.recent.0)) >= rows_max * 3 / 4 {
+        if self.names.len() + self.rows_by_tenant.of(tenant_of(&self.last_lookup.0)) >= rows_max * 3 / 4 {
             if let Some(id) = self.find([if user.is_empty() { address } else { &[] }, user, &[]]) {
                 return id;
             }
@@ -164,8 +164,8 @@ impl Authors {
                 return UNKNOWN;
             }
         }
-        let id = self.free.pop_first().unwrap_or(self.next_new_id());
-        self.insert(id, self.recent.0.clone());
+        let id = self.free_ids.pop_first().unwrap_or(self.next_new_id());
+        self.insert(id, self.last_lookup.0.clone());
         id
     }
 
@@ -175,10 +175,10 @@ impl Authors {
 
     fn insert(&mut self, id: AuthorId, name: Vec<u8>) {
         let index = usize::from(id - FIRST_ROW);
-        self.free.extend(self.next_new_id()..id);
+        self.free_ids.extend(self.next_new_id()..id);
         self.references.resize(self.references.len().max(index + 1), References::default());
         self.references[index] = References::default();
-        self.idle.insert((Revision(0), id));
+        self.rows_without_holders.insert((Revision(0), id));
         self.rows_by_tenant.add(tenant_of(&name), 1);
         self.ids.insert(name.clone(), id);
         self.names.set(id, Some(name));
@@ -187,33 +187,33 @@ impl Authors {
     /// Changes a row's count of holders by `holders_delta`. `change` is the revision of a change that refers to the
     /// row, or 0 if there is no such change.
     #[inline]
-    pub fn count(&mut self, id: AuthorId, holders_delta: i64, change: Revision) {
+    pub fn adjust_references(&mut self, id: AuthorId, holders_delta: i64, change: Revision) {
         let Some(index) = id.checked_sub(FIRST_ROW) else { return };
         let References { holders, last_change } = &mut self.references[usize::from(index)];
         if *holders == 0 {
-            self.idle.remove(&(*last_change, id));
+            self.rows_without_holders.remove(&(*last_change, id));
         }
         *holders = holders.checked_add_signed(holders_delta).expect("each holder was counted");
         *last_change = change.max(*last_change);
         if *holders == 0 {
-            self.idle.insert((*last_change, id));
+            self.rows_without_holders.insert((*last_change, id));
         }
     }
 
     /// Removes the rows that nothing refers to. References from changes before `compacted` are ignored.
     #[inline]
-    pub fn collect(&mut self, compacted: Revision) {
-        while let Some(&(last_change, id)) = self.idle.first()
+    pub fn remove_unreferenced(&mut self, compacted: Revision) {
+        while let Some(&(last_change, id)) = self.rows_without_holders.first()
             && last_change < compacted.max(Revision(1))
         {
-            self.idle.pop_first();
+            self.rows_without_holders.pop_first();
             let name = self.names.set(id, None).expect("an idle row exists");
             self.rows_by_tenant.subtract(tenant_of(&name), 1);
             self.ids.remove(&name);
-            self.free.insert(id);
+            self.free_ids.insert(id);
             self.retired.insert((id, last_change), name);
             self.retired_by_age.insert((last_change, id));
-            self.recent.1 = None;
+            self.last_lookup.1 = None;
         }
     }
 
@@ -232,7 +232,7 @@ impl Authors {
         }
         let stored_counts = self.names.keys().map(|id| (*id, self.references[usize::from(id - FIRST_ROW)].holders));
         audit::compare("authors and their holders", stored_counts.collect(), holders)?;
-        audit::compare("ids of authors", self.ids.len() + self.free.len(), self.references.len())?;
+        audit::compare("ids of authors", self.ids.len() + self.free_ids.len(), self.references.len())?;
         let tenants = self.names.values().map(|name| (tenant_of(name), 1));
         audit::compare("authors of each tenant", &self.rows_by_tenant, &tenants.collect())?;
         self.names.audit(has_snapshot)

@@ -3,7 +3,8 @@
 
 use super::{Entry, Store, history::Position, key::Key, timestamps::PackedTimestamp};
 use crate::{
-    ChangePage, ChangeQuery, Event, ExecutionError, Keys, List, TimestampedEvent, Watch, codec::Codec, reply::Writer,
+    ChangePage, ChangeQuery, Event, ExecutionError, Keys, List, TimestampedEvent, Watch, codec::Codec,
+    reply::ReplyWriter,
 };
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -12,7 +13,7 @@ use iosdb_core::{Revision, UnixTime, work};
 /// The encoded changes of a page.
 struct Page<'q> {
     query: &'q ChangeQuery<'q>,
-    writer: &'q Writer<'q>,
+    writer: &'q ReplyWriter<'q>,
     bytes: Vec<u8>,
     count: u32,
 }
@@ -25,7 +26,11 @@ impl Store {
 
     /// Writes one page of changes. The page's cursor marks the boundary between visited and unvisited changes. The
     /// cursor is the history position of that boundary plus one, because 0 encodes "no cursor".
-    pub(super) fn read_changes(&self, query: &ChangeQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    pub(super) fn read_changes(
+        &self,
+        query: &ChangeQuery<'_>,
+        writer: &mut ReplyWriter<'_>,
+    ) -> Result<(), ExecutionError> {
         let positions = self.unread_positions(query)?;
         let mut page = Page { query, writer, bytes: Vec::new(), count: 0 };
         let boundary = match (query.newest_first, query.keys) {
@@ -34,11 +39,11 @@ impl Store {
             (false, _) => self.fill_page(&mut page, positions),
         };
         let bytes = page.bytes;
-        writer.meter.charge(work::copying(bytes.len()));
+        writer.meter.charge(work::cost_of_copying(bytes.len()));
         let changes = List::new(&bytes);
         let cursor = boundary.map(|boundary| boundary + 1);
-        let now = self.calendar().time_of_day(self.timestamps.now());
-        writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now });
+        let now = self.calendar().wall_clock_time(self.timestamps.now());
+        writer.write_changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now });
         Ok(())
     }
 
@@ -156,7 +161,7 @@ impl Store {
             UnixTime::UNKNOWN
         };
         if time < oldest || !now.is_known() && self.revision > Revision(1) {
-            return Err(ExecutionError::TimeTooOld(calendar.time_of_day(oldest)));
+            return Err(ExecutionError::TimeTooOld(calendar.wall_clock_time(oldest)));
         }
         Ok(self.revision_at_steady_time(time))
     }

@@ -3,7 +3,7 @@
 //! prediction, because execution has its own limits.
 
 use super::{Store, history::ReadView, key::change_work, read::Pagination};
-use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply::Writer};
+use crate::{ExecutionError, Keys, List, Operation, Put, Range, WorkLimits, reply::ReplyWriter};
 use alloc::vec::Vec;
 use iosdb_core::{
     CallerRef, Nanos, Time,
@@ -37,7 +37,7 @@ impl Store {
         }
         let before = self.meter.reading();
         let permission_check = self.check_permissions(caller, Action::Request(request));
-        let check_time = UNIT_TIME.times(work::unpaid(request, self.meter.reading() - before));
+        let check_time = UNIT_TIME.times(work::excess_over_allowance(request, self.meter.reading() - before));
         // A forbidden request gets no dry run, because the delay would reveal how many keys exist.
         if permission_check.is_err() {
             return check_time;
@@ -46,7 +46,8 @@ impl Store {
             + self.metered(|meter| {
                 let limits = WorkLimits { request_work: DRY_RUN_WORK_MAX, ..self.work_limits };
                 let mut reply = Vec::new();
-                let predicted_work = self.dry_run(List::new(request), &mut Writer::new(&mut reply, &limits, meter));
+                let predicted_work =
+                    self.dry_run(List::new(request), &mut ReplyWriter::new(&mut reply, &limits, meter));
                 UNIT_TIME.times(
                     predicted_work.map_or(Work::MAX, |work| work + meter.reading()).min(self.work_limits.request_work),
                 )
@@ -56,7 +57,11 @@ impl Store {
     /// Performs the scans of `operations`, and returns the work of the changes that would follow them. Fails only if
     /// the dry run exceeds its work limit. Other errors are ignored, because a scan that fails now may succeed in the
     /// state in which the request is actually executed.
-    fn dry_run(&self, operations: List<'_, Operation<'_>>, writer: &mut Writer<'_>) -> Result<Work, ExecutionError> {
+    fn dry_run(
+        &self,
+        operations: List<'_, Operation<'_>>,
+        writer: &mut ReplyWriter<'_>,
+    ) -> Result<Work, ExecutionError> {
         let mut total_work = 0;
         // The bytes come from a peer, so they may be malformed.
         for operation in
@@ -64,7 +69,7 @@ impl Store {
         {
             match operation {
                 Operation::Put(put) => {
-                    total_work += self.get(put.key).map_or(0, |(value, _)| work::copying(value.len()))
+                    total_work += self.get(put.key).map_or(0, |(value, _)| work::cost_of_copying(value.len()))
                 }
                 Operation::Revoke { lease } => total_work += self.leases.deletion_work(lease),
                 Operation::Delete { keys, limit, .. } => {
@@ -79,7 +84,7 @@ impl Store {
                         .map_while(|compare| compare)
                         .filter(|compare| !matches!(compare.keys, Keys::One(_)))
                     {
-                        _ = self.holds(&compare, writer);
+                        _ = self.compare_holds(&compare, writer);
                         writer.check_work()?;
                     }
                     total_work += self.dry_run(then, writer)? + self.dry_run(otherwise, writer)?;

@@ -15,13 +15,13 @@ const SHRINK_DIVISOR: usize = 4;
 
 /// A node of the tree. Only the root may be empty.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Deletions {
+pub(super) struct DeletionTree {
     /// In a leaf, the deletions. Otherwise, the first key and the newest position of each child.
     items: Vec<(Key, Position)>,
-    children: Vec<Deletions>,
+    children: Vec<DeletionTree>,
 }
 
-impl Deletions {
+impl DeletionTree {
     pub fn get(&self, key: &Key) -> Option<Position> {
         let index = self.count_up_to(key).checked_sub(1)?;
         match self.children.get(index) {
@@ -33,7 +33,7 @@ impl Deletions {
     pub fn insert(&mut self, key: Key, position: Position) {
         if let Some(right) = self.insert_below(key, position) {
             let left = core::mem::take(self);
-            *self = Self { items: [left.summary(), right.summary()].into(), children: [left, right].into() };
+            *self = Self { items: [left.parent_item(), right.parent_item()].into(), children: [left, right].into() };
         }
     }
 
@@ -43,9 +43,9 @@ impl Deletions {
         let index = count.saturating_sub(1);
         if let Some(child) = self.children.get_mut(index) {
             let right = child.insert_below(key, position);
-            self.items[index] = child.summary();
+            self.items[index] = child.parent_item();
             if let Some(right) = right {
-                self.items.insert(index + 1, right.summary());
+                self.items.insert(index + 1, right.parent_item());
                 self.children.insert(index + 1, right);
             }
         } else if count > 0 && self.items[index].0 == key {
@@ -73,7 +73,7 @@ impl Deletions {
             self.items.remove(index);
             self.children.remove(index);
         } else {
-            self.items[index] = child.summary();
+            self.items[index] = child.parent_item();
         }
         Some(position)
     }
@@ -108,7 +108,7 @@ impl Deletions {
     }
 
     /// The item that represents this node in its parent.
-    fn summary(&self) -> (Key, Position) {
+    fn parent_item(&self) -> (Key, Position) {
         let newest = self.items.iter().fold(0, |newest, (_, position)| position.0.max(newest));
         (self.items[0].0.clone(), Position(newest))
     }
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn deletions_are_found_as_in_an_ordered_map() {
-        let mut tree = Deletions::default();
+        let mut tree = DeletionTree::default();
         let mut map = BTreeMap::new();
         for step in 0..10_000 {
             let random_below = |limit| hash_words([step, limit]) % limit;

@@ -38,7 +38,7 @@ impl Store {
                     // Leave this revision to the next message. A partial revision never shares a message with other
                     // revisions, so that the client need not parse the message to find where the partial revision
                     // begins.
-                    self.meter.charge(work::copying(out.len() - revision_start));
+                    self.meter.charge(work::cost_of_copying(out.len() - revision_start));
                     out.truncate(revision_start);
                     return revision.into();
                 }
@@ -61,7 +61,7 @@ impl Store {
         used_bytes: usize,
     ) -> Event<'s> {
         let key = change.key.as_slice();
-        self.meter.charge(work::SEARCH + work::copying(key.len()));
+        self.meter.charge(work::SEARCH + work::cost_of_copying(key.len()));
         let after = match self.history.state_after(position, change) {
             StateAfter::Absent => None,
             StateAfter::Replaced(entry) => Some(entry),

@@ -10,7 +10,7 @@ use super::{
     read::Pagination,
 };
 use crate::{
-    Author, ChangeTimestamp, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer,
+    Author, ChangeTimestamp, ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::ReplyWriter,
     request::RAISED_REVISION_MAX, stream::StreamChange, watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, sync::Arc, vec::Vec};
@@ -50,7 +50,7 @@ impl Store {
             may_rewrite: false,
             is_large: false,
         };
-        let mut writer = Writer::new(reply, &self.work_limits, meter);
+        let mut writer = ReplyWriter::new(reply, &self.work_limits, meter);
         let before = self.footprint();
         let result = self.run(&mut execution, List::new(request), &mut writer);
         let result = result.and_then(|()| self.check_ceiling(before, self.footprint()));
@@ -70,7 +70,7 @@ impl Store {
             self.count_authors(start);
             self.history.trim(self.history_bytes_max(), revision);
         }
-        self.timestamps.authors.collect(self.history.compacted());
+        self.timestamps.authors.remove_unreferenced(self.history.compacted());
         self.free_compacted(added_bytes + FREED_BYTES_PER_REQUEST);
     }
 
@@ -83,7 +83,7 @@ impl Store {
         &mut self,
         execution: &mut Execution<'_>,
         operations: List<'_, Operation<'_>>,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         for operation in operations {
             writer.check_work()?;
@@ -97,9 +97,9 @@ impl Store {
             match operation {
                 Operation::Put(put) => self.put(execution, put, writer)?,
                 Operation::If { compares, then, otherwise } => {
-                    let succeeded = self.all_hold(compares, writer)?;
+                    let succeeded = self.all_compares_hold(compares, writer)?;
                     let branch = if succeeded { then } else { otherwise };
-                    writer.branch(succeeded, |writer| self.run(execution, branch, writer))?;
+                    writer.write_branch(succeeded, |writer| self.run(execution, branch, writer))?;
                 }
                 Operation::Delete { keys, limit, previous } => {
                     self.delete(execution, keys, limit, previous, writer)?;
@@ -109,19 +109,19 @@ impl Store {
                     let name = format!("{:016x}{:04x}", execution.revision.0, execution.operation_count);
                     let key = [prefix, name.as_bytes()].concat();
                     self.write(execution, &key, value.into(), PutLease::To(lease))?;
-                    writer.created_key(&key);
+                    writer.write_created_key(&key);
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
                     let log_time = self.log_time;
                     let charge = |_: &_| execution.meter.charge(2 * work::SEARCH);
                     let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Nanos::ZERO);
-                    writer.refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
+                    writer.write_refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
                 Operation::Revoke { lease } => {
                     self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                     self.remove_lease(lease, execution.revision);
-                    writer.done();
+                    writer.write_done();
                 }
                 Operation::Compact { revision } => {
                     if revision > self.revision {
@@ -131,21 +131,21 @@ impl Store {
                         return Err(ExecutionError::Compacted(self.history.compacted()));
                     }
                     self.history.compact(revision);
-                    writer.done();
+                    writer.write_done();
                 }
-                Operation::RaiseRevision { revision } => self.raise_revision(revision).map(|()| writer.done())?,
+                Operation::RaiseRevision { revision } => self.raise_revision(revision).map(|()| writer.write_done())?,
                 Operation::AllowRewrites => {
                     execution.may_rewrite = true;
-                    writer.done();
+                    writer.write_done();
                 }
                 Operation::AllowLarge => {
                     execution.is_large = true;
                     writer.allow_large();
-                    writer.done();
+                    writer.write_done();
                 }
                 Operation::Alarm { alarm, is_active } => {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
-                    writer.done();
+                    writer.write_done();
                 }
                 Operation::Backup(request) => self.execute_backup(request, writer)?,
                 Operation::Auth(request) => self.manage_users(execution.context, request, writer),
@@ -166,13 +166,18 @@ impl Store {
         Ok(())
     }
 
-    fn put(&mut self, execution: &Execution<'_>, put: Put<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    fn put(
+        &mut self,
+        execution: &Execution<'_>,
+        put: Put<'_>,
+        writer: &mut ReplyWriter<'_>,
+    ) -> Result<(), ExecutionError> {
         let Put { key, value, lease, previous } = put;
         if let Some(value) = value
             && !previous
         {
             self.write(execution, key, value.into(), lease)?;
-            return writer.written(None);
+            return writer.write_put_result(None);
         }
         let before = self.entries.get(key).cloned();
         let new_value = match (value, &before) {
@@ -185,7 +190,9 @@ impl Store {
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
         };
         self.write(execution, key, new_value, lease)?;
-        writer.written(before.as_ref().filter(|_| previous).map(|entry| self.checked_pair(key, entry, usize::MAX)))
+        writer.write_put_result(
+            before.as_ref().filter(|_| previous).map(|entry| self.checked_pair(key, entry, usize::MAX)),
+        )
     }
 
     /// Writes the value of a key, and records the change.
@@ -196,7 +203,7 @@ impl Store {
         value: Arc<[u8]>,
         lease: PutLease,
     ) -> Result<(), ExecutionError> {
-        execution.meter.charge(change_work(key) + work::copying(value.len()));
+        execution.meter.charge(change_work(key) + work::cost_of_copying(value.len()));
         let modified = execution.revision;
         let change = self.history.end();
         let timestamp = self.timestamps.current();
@@ -228,14 +235,14 @@ impl Store {
         // The rest does the same as `Store::replace`, without another search for the key.
         let key = stored_key.clone();
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.keep(&key, || Some(entry.clone()));
+            snapshot_progress.entries.save_original(&key, || Some(entry.clone()));
         }
         let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
         let before = mem::replace(entry, Entry::new(key_hash, value, metadata, change, timestamp));
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
-        self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
+        self.users.quotas.update_usage(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.subtract_entry(&key, &before, lease);
         self.history.push(modified, key, Some(before), false, timestamp);
@@ -248,7 +255,7 @@ impl Store {
         keys: Keys<'_>,
         limit: u32,
         previous: bool,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         let mut deleted = Vec::new();
         let mut next = None;
@@ -262,11 +269,11 @@ impl Store {
             }
             // Charge the work in advance, so that a deletion above the limit has nothing to roll back.
             execution.meter.charge(change_work(key.as_slice()));
-            writer.visit()?;
+            writer.charge_visit()?;
             writer.charge_deletion(deletion_bytes(key.as_slice()))?;
             deleted.push(key.clone());
         }
-        let mut pairs = writer.pairs(true);
+        let mut pairs = writer.begin_deletion();
         for key in deleted {
             let entry = self.remove(&key).expect("it was found above");
             let mut push_result = Ok(());
@@ -286,12 +293,12 @@ impl Store {
         execution: &Execution<'_>,
         key: &[u8],
         delta: i64,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         let (number, lease) = match self.entries.get(key) {
             None => (0, PutLease::To(LeaseId::NONE)),
             Some(entry) => {
-                execution.meter.charge(2 * work::copying(entry.value.len()));
+                execution.meter.charge(2 * work::cost_of_copying(entry.value.len()));
                 self.verify_entry(key, entry, usize::MAX);
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
@@ -300,7 +307,7 @@ impl Store {
         };
         let sum = number.checked_add(delta).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
         self.write(execution, key, sum.to_string().as_bytes().into(), lease)?;
-        writer.number(sum);
+        writer.write_number(sum);
         Ok(())
     }
 
@@ -325,9 +332,14 @@ impl Store {
         Some(())
     }
 
-    fn manage_users(&mut self, context: &ApplyContext, request: crate::auth::AuthRequest<'_>, writer: &mut Writer<'_>) {
+    fn manage_users(
+        &mut self,
+        context: &ApplyContext,
+        request: crate::auth::AuthRequest<'_>,
+        writer: &mut ReplyWriter<'_>,
+    ) {
         let before = self.users.status;
-        writer.auth(self.users.execute(request, context));
+        writer.write_auth_result(self.users.execute(request, context));
         if self.users.status != before {
             self.record_in_stream(StreamChange::Auth(request), self.revision);
         }
@@ -341,7 +353,7 @@ impl Store {
         execution: &Execution<'_>,
         lease: LeaseId,
         ttl: Nanos,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         if self.leases.exists(lease) {
             return Err(ExecutionError::LeaseExists(lease));
@@ -359,7 +371,7 @@ impl Store {
         let id_counter = self.leases.id_counter;
         self.record_in_stream(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
         self.lease_counts.granted += 1;
-        writer.granted(lease, ttl);
+        writer.write_granted(lease, ttl);
         Ok(())
     }
 
@@ -385,7 +397,7 @@ impl Store {
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
-            self.timestamps.begin_as(ChangeTimestamp { time: self.timestamps.now(), author: Author::LeaseExpiry });
+            self.timestamps.set_current(ChangeTimestamp { time: self.timestamps.now(), author: Author::LeaseExpiry });
             deleted_count += 1 + self.remove_lease(lease, revision);
             self.lease_counts.expired += 1;
             self.finish_changes(start, revision, 0);

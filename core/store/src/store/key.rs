@@ -15,12 +15,12 @@ const HEAD_BYTES: usize = 24;
 /// The work of writing or deleting a key in all indexes. Their searches compare the key many times, which dominates
 /// once it is longer than a few cache lines.
 pub(super) fn change_work(key: &[u8]) -> Work {
-    550 + work::copying(key.len()) + 14 * work::comparing(key.len().saturating_sub(256))
+    550 + work::cost_of_copying(key.len()) + 14 * work::cost_of_comparing(key.len().saturating_sub(256))
 }
 
 /// The work of reaching a key in a scan, and of comparing it with the bounds.
 pub(super) fn visit_work(key: &[u8]) -> Work {
-    work::VISIT + work::comparing(key.len())
+    work::VISIT + work::cost_of_comparing(key.len())
 }
 
 /// An immutable key, ordered by its bytes.
@@ -53,7 +53,7 @@ impl Key {
 
     /// Eight bytes of the head, as a number that sorts like those bytes.
     #[inline]
-    fn word(&self, index: usize) -> u64 {
+    fn head_word(&self, index: usize) -> u64 {
         u64::from_be_bytes(self.head.as_chunks().0[index])
     }
 }
@@ -69,8 +69,8 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         for index in 0..HEAD_BYTES / 8 {
-            let own_word = self.word(index);
-            let other_word = other.word(index);
+            let own_word = self.head_word(index);
+            let other_word = other.head_word(index);
             if own_word != other_word {
                 return if own_word < other_word { Ordering::Less } else { Ordering::Greater };
             }

@@ -6,7 +6,7 @@
 
 use super::{
     key::{Key, change_work, visit_work},
-    scrub::{SumCheck, Summed},
+    scrub::{HashSummed, SumCheck},
 };
 use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Nanos, Time,
     audit::{self, AuditResult},
-    service::{Capture, Captured, Scrubbed, hash_words},
+    service::{Capture, Captured, ScrubResult, hash_words},
     work::{self, Meter, Work},
 };
 
@@ -255,7 +255,7 @@ impl Leases {
     /// Saves a lease's [`Expiry`] for the snapshot in progress. Called before the lease changes.
     fn save_for_snapshot(&mut self, lease: LeaseId) {
         if let Some(capture) = &mut self.capture {
-            capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));
+            capture.save_original(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));
         }
     }
 
@@ -290,8 +290,8 @@ impl Leases {
     }
 }
 
-impl Summed for Leases {
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+impl HashSummed for Leases {
+    fn scrub(&mut self, budget: &mut Work) -> ScrubResult {
         self.check.step(&self.leases, self.fingerprint, budget, |id, Lease { expiry, .. }| {
             self.by_expiry.contains(&(expiry.end, *id)).then(|| (expiry.hash(*id), 0))
         })

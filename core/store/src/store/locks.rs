@@ -5,7 +5,7 @@ use super::{Store, key::Key};
 use crate::{
     Codec, List, Pair,
     locks::{LeaseCursor, LeasePage, LeaseQuery, LeaseRow, SHOWN_VALUE_BYTES_MAX, lock_request_of},
-    reply::Writer,
+    reply::ReplyWriter,
 };
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Nanos, work};
@@ -13,7 +13,7 @@ use iosdb_core::{LeaseId, Nanos, work};
 impl Store {
     /// Writes one page. If `query.locks` is a range, the page has a row for each key in that range that belongs to a
     /// holder or waiter of a lock. Otherwise the page has a row for each lease, with the lease's first key.
-    pub(super) fn describe_leases(&self, query: LeaseQuery<'_>, writer: &mut Writer<'_>) {
+    pub(super) fn describe_leases(&self, query: LeaseQuery<'_>, writer: &mut ReplyWriter<'_>) {
         let LeaseQuery { locks: lock_range, from: cursor } = query;
         // A bound of the range may be as long as a request, so it is copied once here, not for each lease.
         let range_start = Key::new(lock_range.map_or(b"", |range| range.first()));
@@ -33,9 +33,9 @@ impl Store {
         let mut next = None;
         for (visited, (lease, key)) in visits.enumerate() {
             // The search in each lease compares its keys with the start of the range.
-            writer
-                .meter
-                .charge(work::SEARCH + work::copying(key.map_or(0, <[u8]>::len) + range_start.as_slice().len()));
+            writer.meter.charge(
+                work::SEARCH + work::cost_of_copying(key.map_or(0, <[u8]>::len) + range_start.as_slice().len()),
+            );
             let row_start = rows.len();
             let has_row = lock_range.is_none() || key.is_some_and(|key| lock_request_of(key, lease).is_some());
             if has_row {
@@ -51,7 +51,7 @@ impl Store {
                 break;
             }
         }
-        writer.lease_page(LeasePage { rows: List::new(&rows), next });
+        writer.write_lease_page(LeasePage { rows: List::new(&rows), next });
     }
 
     fn lease_row<'s>(&'s self, lease: LeaseId, key: Option<&'s [u8]>, key_count: u64, idle: Nanos) -> LeaseRow<'s> {

@@ -36,7 +36,7 @@ pub(crate) use stream::stream_point_in;
 
 use crate::{
     List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
-    reply::{self, Writer},
+    reply::{self, ReplyWriter},
     request,
 };
 use alloc::{collections::BTreeSet, string::ToString, sync::Arc, vec::Vec};
@@ -51,7 +51,7 @@ use iosdb_core::{
     permissions::{Action, AuthStatus, Denial, UserLimits},
     service::{
         Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, Permissions,
-        RequestError, Scrubbed, Service, Timed, Watchable, hash_words,
+        RequestError, ScrubResult, Service, Timed, Watchable, hash_words,
     },
     work::{self, Meter, Work},
 };
@@ -140,7 +140,7 @@ pub struct Store {
     /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
-    checks: scrub::Checks,
+    checks: scrub::ScrubState,
 }
 
 /// The value of a key, with its metadata.
@@ -219,7 +219,7 @@ impl Store {
             timestamps: Timestamps::new(&work_limits),
             stream: stream::Stream::default(),
             snapshot_progress: None,
-            checks: scrub::Checks::default(),
+            checks: scrub::ScrubState::default(),
         }
     }
 
@@ -272,11 +272,11 @@ impl Store {
     /// Adds an entry for a key that must be absent.
     fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.keep(&key, || None);
+            snapshot_progress.entries.save_original(&key, || None);
         }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
-        self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
+        self.users.quotas.update_usage(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.leases.move_key(&key, LeaseId::NONE, entry.metadata.lease);
         self.entries.insert(key, key_hash, entry);
@@ -290,11 +290,11 @@ impl Store {
             return None;
         };
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.keep(key, || Some(found.clone()));
+            snapshot_progress.entries.save_original(key, || Some(found.clone()));
         }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
-        self.users.quotas.count(key.as_slice(), entry.weight(key), 0);
+        self.users.quotas.update_usage(key.as_slice(), entry.weight(key), 0);
         self.reserved_bytes += entry.reserved_weight(key);
         let lease = entry.metadata.lease;
         let before = mem::replace(found, entry);
@@ -306,7 +306,7 @@ impl Store {
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
-            snapshot_progress.entries.keep(key, || Some(entry.clone()));
+            snapshot_progress.entries.save_original(key, || Some(entry.clone()));
         }
         self.subtract_entry(key, &entry, LeaseId::NONE);
         Some(entry)
@@ -316,7 +316,7 @@ impl Store {
     fn subtract_entry(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.hash_sum = self.hash_sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
-        self.users.quotas.count(key.as_slice(), 0, before.weight(key));
+        self.users.quotas.update_usage(key.as_slice(), 0, before.weight(key));
         self.reserved_bytes -= before.reserved_weight(key);
         self.leases.move_key(key, before.metadata.lease, lease);
     }
@@ -324,7 +324,7 @@ impl Store {
 
 impl Service for Store {
     fn apply(&mut self, context: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        self.timestamps.begin(context.caller);
+        self.timestamps.set_author(context.caller);
         self.execute(context, request, reply);
     }
 
@@ -338,8 +338,8 @@ impl Service for Store {
 
     fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
         self.metered(|meter| {
-            meter.charge(work::copying(request.len()));
-            let mut writer = Writer::new(reply, &self.work_limits, meter).for_read();
+            meter.charge(work::cost_of_copying(request.len()));
+            let mut writer = ReplyWriter::new(reply, &self.work_limits, meter).for_read();
             writer.idle_time = leader_time.since(self.log_time);
             if let Err(error) = self.read_all(List::new(request), &mut writer) {
                 writer.reject(&error);
@@ -364,9 +364,9 @@ impl Service for Store {
         let history = self.history.fingerprint();
         let leases = self.leases.fingerprint();
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
-        let state = self.users.hash_with(state);
-        let state = self.timestamps.hash_with(state);
-        let state = self.stream.hash_with(state);
+        let state = self.users.combine_hash(state);
+        let state = self.timestamps.combine_hash(state);
+        let state = self.stream.combine_hash(state);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -413,7 +413,7 @@ impl Watchable for Store {
         Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
     }
 
-    fn oldest(&self) -> Revision {
+    fn oldest_revision(&self) -> Revision {
         self.history.compacted()
     }
 
@@ -423,7 +423,7 @@ impl Watchable for Store {
 
     fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {
         for (_, change) in self.history.range(self.history.first_at(from)..self.history.end()) {
-            self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
+            self.meter.charge(work::SEARCH + work::cost_of_copying(change.key.as_slice().len()));
             visit(change.revision, change.kind(), change.key.as_slice());
         }
     }
@@ -552,11 +552,11 @@ impl Costs for Store {
 }
 
 impl Timed for Store {
-    fn time_of_day(&self) -> Option<UnixTime> {
-        Some(self.calendar().time_of_day(self.timestamps.now()))
+    fn wall_clock_time(&self) -> Option<UnixTime> {
+        Some(self.calendar().wall_clock_time(self.timestamps.now()))
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
+    fn set_wall_clock_time(&mut self, time: UnixTime, stepped_after: Option<Nanos>) {
         self.set_time(time, stepped_after);
     }
 
@@ -583,7 +583,7 @@ impl Timed for Store {
 }
 
 impl Integrity for Store {
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+    fn scrub(&mut self, budget: &mut Work) -> ScrubResult {
         self.scrub_next(budget)
     }
 

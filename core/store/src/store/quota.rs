@@ -12,7 +12,7 @@
 //! [ceiling](super::capacity) bounds the growth that results.
 
 use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, history::ReadView, leases::LEASE_BYTES};
-use crate::{List, Operation, Put, PutLease, WorkLimits, reply::Writer};
+use crate::{List, Operation, Put, PutLease, WorkLimits, reply::ReplyWriter};
 use alloc::vec::Vec;
 use iosdb_core::{Capacity, LeaseId, message::AlarmKind, service::RequestError};
 
@@ -41,7 +41,7 @@ impl Store {
         // This request has not passed a fair queue yet, so the estimate may use only a tenth of the usual work.
         let limits = WorkLimits { request_work: self.work_limits.request_work / 10, ..self.work_limits };
         self.metered(|meter| {
-            self.estimate_growth(operations, &mut growth, &mut Writer::new(&mut Vec::new(), &limits, meter))
+            self.estimate_growth(operations, &mut growth, &mut ReplyWriter::new(&mut Vec::new(), &limits, meter))
         });
         let allowance = growth.freed_bytes + SLACK_BYTES;
         let fits_reserve = self.footprint().reserved + growth.reserved_bytes <= Capacity::reserve(quota);
@@ -51,7 +51,7 @@ impl Store {
 
     /// Adds the effect of `operations` to `growth`. Only the branch of a transaction that the current state selects is
     /// counted. `writer` limits the number of keys that the transaction's conditions may visit.
-    fn estimate_growth(&self, operations: List<'_, Operation<'_>>, growth: &mut Growth, writer: &mut Writer<'_>) {
+    fn estimate_growth(&self, operations: List<'_, Operation<'_>>, growth: &mut Growth, writer: &mut ReplyWriter<'_>) {
         for operation in operations.items() {
             match operation {
                 Operation::Put(Put { key, value: Some(value), lease, .. }) => match self.entries.get(key) {
@@ -71,7 +71,7 @@ impl Store {
                     growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let succeeded = self.all_hold(compares, writer).ok();
+                    let succeeded = self.all_compares_hold(compares, writer).ok();
                     for (branch, condition) in [(then, true), (otherwise, false)] {
                         if succeeded.is_none_or(|succeeded| succeeded == condition) {
                             self.estimate_growth(branch, growth, writer);

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
-    reply::{PairsWriter, Writer},
+    reply::{PairsWriter, ReplyWriter},
     stream::BackupRequest,
 };
 use alloc::vec::Vec;
@@ -37,14 +37,15 @@ impl Store {
     pub(super) fn read_all(
         &self,
         operations: List<'_, Operation<'_>>,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         for operation in operations {
             match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::If { compares, then, otherwise } => {
-                    let succeeded = self.all_hold(compares, writer)?;
-                    writer
-                        .branch(succeeded, |writer| self.read_all(if succeeded { then } else { otherwise }, writer))?;
+                    let succeeded = self.all_compares_hold(compares, writer)?;
+                    writer.write_branch(succeeded, |writer| {
+                        self.read_all(if succeeded { then } else { otherwise }, writer)
+                    })?;
                 }
                 operation => self.read(operation, Pagination::Allowed, writer)?,
             }
@@ -57,7 +58,7 @@ impl Store {
         &self,
         operation: Operation<'_>,
         pagination: Pagination,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         match operation {
             Operation::Range(range) => self.read_range(&range, pagination, writer),
@@ -65,7 +66,7 @@ impl Store {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                 let time_left = expiry.end.since(self.log_time + writer.idle_time);
                 let attached_keys = keys.then(|| self.leases.keys(lease)).into_iter().flatten().map(Key::as_slice);
-                let is_whole = writer.lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)?;
+                let is_whole = writer.write_lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)?;
                 if is_whole || pagination == Pagination::Allowed { Ok(()) } else { Err(ExecutionError::TooLarge) }
             }
             Operation::Sizes(query) if pagination == Pagination::Allowed => {
@@ -78,50 +79,54 @@ impl Store {
             }
             Operation::PlanUndo(query) => self.plan_undo(query, writer),
             Operation::Leases { from } => {
-                writer.leases(self.leases.ids_from(from, self.log_time, writer.meter));
+                writer.write_leases(self.leases.ids_from(from, self.log_time, writer.meter));
                 Ok(())
             }
             Operation::Backup(BackupRequest::Read { position, time }) => self.read_stream(position, time, writer),
             Operation::Backup(BackupRequest::IsAncestor(cluster)) => {
-                writer.number(self.ancestors().any(|ancestor| ancestor == cluster).into());
+                writer.write_number(self.ancestors().any(|ancestor| ancestor == cluster).into());
                 Ok(())
             }
             Operation::Auth(request) => {
-                writer.auth(self.users.query(request, self.log_time));
+                writer.write_auth_result(self.users.query(request, self.log_time));
                 Ok(())
             }
             Operation::Changes(query) => self.read_changes(&query, writer),
             Operation::RevisionAt { time } => {
-                self.revision_at(time).map(|revision| writer.number(revision.0.cast_signed()))
+                self.revision_at(time).map(|revision| writer.write_number(revision.0.cast_signed()))
             }
             _ => Err(ExecutionError::Malformed),
         }
     }
 
     /// Whether all these conditions hold in the state as it was before the current request.
-    pub(super) fn all_hold(
+    pub(super) fn all_compares_hold(
         &self,
         compares: List<'_, Compare<'_>>,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<bool, ExecutionError> {
         for compare in compares {
-            if !self.holds(&compare.ok_or(ExecutionError::Malformed)?, writer)? {
+            if !self.compare_holds(&compare.ok_or(ExecutionError::Malformed)?, writer)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    pub(super) fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
+    pub(super) fn compare_holds(
+        &self,
+        compare: &Compare<'_>,
+        writer: &mut ReplyWriter<'_>,
+    ) -> Result<bool, ExecutionError> {
         let mut is_empty = true;
         let condition_work = if let Keys::One(_) = compare.keys { 0 } else { EXAMINE_WORK };
         for (key, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
-            writer.visit()?;
+            writer.charge_visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
             writer.meter.charge(condition_work);
             if let Target::Value(expected) = compare.target {
-                writer.meter.charge(work::comparing(expected.len().min(entry.value.len())));
+                writer.meter.charge(work::cost_of_comparing(expected.len().min(entry.value.len())));
                 self.verify_entry(key.as_slice(), entry, expected.len());
             }
             if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
@@ -161,7 +166,7 @@ impl Store {
         &self,
         range: &Range<'_>,
         pagination: Pagination,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         let view = self.view_of(range, pagination)?;
         if range.order != Order::default() {
@@ -171,7 +176,7 @@ impl Store {
         let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
         let meter = writer.meter;
         let work_max = writer.work_max;
-        let mut found = writer.pairs(false);
+        let mut found = writer.begin_range();
         // Compare with the latest change, not with the store's revision, which excludes the changes of this request.
         let is_current = view.revision >= self.history.latest();
         if is_plain_count && range.keys == Keys::ALL && is_current {
@@ -188,7 +193,7 @@ impl Store {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             meter.charge(if pagination == Pagination::Forbidden && visited > 0 { EXAMINE_WORK } else { 0 });
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
-            let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
+            let may_visit = !is_at_limit && visited < visited_max && found.charge_visit().is_ok();
             let is_processed = may_visit
                 && match (entry, range.part) {
                     (None, _) => true,
@@ -245,7 +250,7 @@ impl Store {
         &self,
         range: &Range<'_>,
         view: ReadView,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         let mut pass_work = 0;
@@ -255,8 +260,8 @@ impl Store {
                 (SortBy::Key, _) => key.as_slice().len(),
                 _ => 0,
             };
-            pass_work += work::SKIP + work::comparing(compared_bytes);
-            writer.visit()?;
+            pass_work += work::SKIP + work::cost_of_comparing(compared_bytes);
+            writer.charge_visit()?;
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         writer.meter.charge(pass_work * Work::from(entries.len().max(1).ilog2()));
@@ -271,7 +276,7 @@ impl Store {
         entries.sort_by(
             |left, right| if descending { compare_by(sort_by, right, left) } else { compare_by(sort_by, left, right) },
         );
-        let mut found = writer.pairs(false);
+        let mut found = writer.begin_range();
         for (key, entry) in entries.iter().take(range.limit as usize) {
             if range.part == Part::Count {
                 found.add_to_count(1);
@@ -304,7 +309,7 @@ impl Store {
         view: ReadView,
         meter: &'s Meter,
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
-        meter.charge(work::SEARCH + work::copying(keys.first().len()));
+        meter.charge(work::SEARCH + work::cost_of_copying(keys.first().len()));
         // Most reads and conditions are about the current entry of one key, which needs no search in the ordered map.
         let hinted = if let Keys::One(key) = keys { self.entries.get_hinted(key) } else { None };
         let mut hinted = hinted.filter(|(_, entry)| view.includes(entry.metadata.modified, entry.change));

@@ -26,7 +26,7 @@ impl Store {
             self.timestamps.set_grant(lease, None);
             for key in self.leases.remove(lease).unwrap_or_default() {
                 let entry = self.remove(&key).expect("an attached key exists");
-                self.timestamps.authors.count(entry.timestamp.author(), -1, Revision(0));
+                self.timestamps.authors.adjust_references(entry.timestamp.author(), -1, Revision(0));
             }
         }
         self.history = History::new(Position(next_position), self.revision);

@@ -13,7 +13,7 @@ use alloc::{collections::BTreeMap, sync::Arc};
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use iosdb_core::{
     LeaseId,
-    service::{Scrubbed, Sweep},
+    service::{ScrubResult, Sweep},
     work::{self, Work},
 };
 
@@ -24,9 +24,9 @@ const UNUSED_BYTES_MAX: usize = 256;
 /// The progress and the result of the checks. They are not part of the replicated state, so any two values compare as
 /// equal.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
+pub(super) struct ScrubState {
     /// How many of the collections in [`Store::summed_collections`] this pass has finished. The entries come last.
-    finished: usize,
+    finished_collections: usize,
     /// The entries in the slots below this one have yet to be checked. A removal moves an entry only to a lower slot,
     /// so no entry escapes the check.
     slots_left: Option<usize>,
@@ -34,7 +34,7 @@ pub(super) struct Checks {
     is_corrupt: AtomicBool,
 }
 
-impl Checks {
+impl ScrubState {
     #[inline]
     pub fn record_result(&self, is_intact: bool) {
         if !is_intact {
@@ -48,43 +48,43 @@ impl Checks {
     }
 }
 
-impl Clone for Checks {
+impl Clone for ScrubState {
     fn clone(&self) -> Self {
         Self { is_corrupt: self.is_corrupt().into(), ..*self }
     }
 }
 
-impl PartialEq for Checks {
+impl PartialEq for ScrubState {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Checks {}
+impl Eq for ScrubState {}
 
 /// A collection that keeps the sum of its rows' hashes.
-pub(super) trait Summed {
+pub(super) trait HashSummed {
     /// Continues to verify the rows, and subtracts the work done from `budget`.
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed;
+    fn scrub(&mut self, budget: &mut Work) -> ScrubResult;
 
     /// The sum when the snapshot began, minus the hashes of the rows that were written to the snapshot. It must be 0 at
     /// the end of the snapshot.
     fn unwritten_sum(&self) -> u64;
 }
 
-/// Compares the rows of a map with the sum of their hashes. As with [`Checks`], any two values compare as equal.
+/// Compares the rows of a map with the sum of their hashes. As with [`ScrubState`], any two values compare as equal.
 #[derive(Clone, Debug)]
 pub(super) struct SumCheck<K> {
     sweep: Sweep<K>,
     /// The expected sum of the hashes of the rows that the sweep has yet to visit.
-    ahead: u64,
-    /// See [`Summed::unwritten_sum`].
+    unvisited_sum: u64,
+    /// See [`HashSummed::unwritten_sum`].
     pub unwritten: u64,
 }
 
 impl<K> Default for SumCheck<K> {
     fn default() -> Self {
-        Self { sweep: Sweep::default(), ahead: 0, unwritten: 0 }
+        Self { sweep: Sweep::default(), unvisited_sum: 0, unwritten: 0 }
     }
 }
 
@@ -99,8 +99,8 @@ impl<K> Eq for SumCheck<K> {}
 impl<K: Ord + Clone> SumCheck<K> {
     /// Must be called when the hash of a row changes. An absent row has the hash 0.
     pub fn replace(&mut self, key: &K, before: u64, after: u64) {
-        if self.sweep.is_ahead(key) {
-            self.ahead = self.ahead.wrapping_sub(before).wrapping_add(after);
+        if self.sweep.will_visit(key) {
+            self.unvisited_sum = self.unvisited_sum.wrapping_sub(before).wrapping_add(after);
         }
     }
 
@@ -112,16 +112,16 @@ impl<K: Ord + Clone> SumCheck<K> {
         sum: u64,
         budget: &mut Work,
         measure: impl Fn(&K, &V) -> Option<(u64, usize)>,
-    ) -> Scrubbed {
+    ) -> ScrubResult {
         if !self.sweep.has_begun() {
-            self.ahead = sum;
+            self.unvisited_sum = sum;
         }
         let scrubbed = self.sweep.step(rows, budget, |key, value| {
             let (hash, bytes) = measure(key, value)?;
-            self.ahead = self.ahead.wrapping_sub(hash);
-            Some(work::SEARCH + 2 * work::copying(bytes))
+            self.unvisited_sum = self.unvisited_sum.wrapping_sub(hash);
+            Some(work::SEARCH + 2 * work::cost_of_copying(bytes))
         });
-        if scrubbed == Scrubbed::Intact && self.ahead != 0 { Scrubbed::Corrupt } else { scrubbed }
+        if scrubbed == ScrubResult::Intact && self.unvisited_sum != 0 { ScrubResult::Corrupt } else { scrubbed }
     }
 }
 
@@ -140,40 +140,41 @@ impl Store {
     }
 
     /// All collections that keep a sum of hashes.
-    pub(super) fn summed_collections(&mut self) -> impl Iterator<Item = &mut dyn Summed> {
-        let own: [&mut dyn Summed; 3] = [&mut self.leases, self.stream.table(), &mut self.history];
-        self.users.tables().into_iter().chain(self.timestamps.tables()).chain(own)
+    pub(super) fn summed_collections(&mut self) -> impl Iterator<Item = &mut dyn HashSummed> {
+        let own_collections: [&mut dyn HashSummed; 3] = [&mut self.leases, self.stream.table(), &mut self.history];
+        self.users.tables().into_iter().chain(self.timestamps.tables()).chain(own_collections)
     }
 
-    pub(super) fn scrub_next(&mut self, budget: &mut Work) -> Scrubbed {
+    pub(super) fn scrub_next(&mut self, budget: &mut Work) -> ScrubResult {
         loop {
-            let finished = self.checks.finished;
+            let finished = self.checks.finished_collections;
             let scrubbed = self.summed_collections().nth(finished).map(|rows| rows.scrub(budget));
             match scrubbed {
-                Some(Scrubbed::Intact) => self.checks.finished += 1,
+                Some(ScrubResult::Intact) => self.checks.finished_collections += 1,
                 Some(other) => return other,
                 None => return self.scrub_entries(budget),
             }
         }
     }
 
-    fn scrub_entries(&mut self, budget: &mut Work) -> Scrubbed {
+    fn scrub_entries(&mut self, budget: &mut Work) -> ScrubResult {
         for slot in (0..self.checks.slots_left.take().unwrap_or(usize::MAX).min(self.len())).rev() {
             if *budget == 0 {
                 self.checks.slots_left = Some(slot + 1);
-                return Scrubbed::Unfinished;
+                return ScrubResult::Unfinished;
             }
-            let Some((key, entry)) = self.entries.indexed_at(slot) else { return Scrubbed::Corrupt };
+            let Some((key, entry)) = self.entries.indexed_at(slot) else { return ScrubResult::Corrupt };
             let lease = entry.metadata.lease;
             let bytes = key.as_slice();
             let is_attached = lease == LeaseId::NONE || self.leases.keys_from(lease, key).next() == Some(key);
             if !is_attached || !entry.is_intact(bytes) {
-                return Scrubbed::Corrupt;
+                return ScrubResult::Corrupt;
             }
-            *budget = budget.saturating_sub(super::key::change_work(bytes) + work::comparing(entry.value.len()));
+            *budget =
+                budget.saturating_sub(super::key::change_work(bytes) + work::cost_of_comparing(entry.value.len()));
         }
-        self.checks.finished = 0;
-        Scrubbed::Intact
+        self.checks.finished_collections = 0;
+        ScrubResult::Intact
     }
 
     /// Flips a bit, as faulty memory does. This is only for the simulator, which has no other way to corrupt memory in

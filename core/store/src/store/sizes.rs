@@ -2,7 +2,8 @@
 
 use super::{Store, history::Position, key::Key};
 use crate::{
-    Cursor, LARGEST_KEYS_MAX, List, Measure, SizePage, SizeQuery, SizeRow, encode_list, levels, reply::Writer,
+    Cursor, LARGEST_KEYS_MAX, List, Measure, SizePage, SizeQuery, SizeRow, encode_list, level_prefixes,
+    reply::ReplyWriter,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Bound;
@@ -17,9 +18,9 @@ use iosdb_core::{
 const KEY_BYTES_PER_VISIT: usize = 32;
 
 /// A page that is being filled.
-struct Tally<'s> {
+struct SizePageBuilder<'s> {
     query: SizeQuery<'s>,
-    search: Search,
+    search: SubstringSearch,
     rows: Vec<SizeRow<'s>>,
     rows_max: usize,
     index_by_name: BTreeMap<&'s [u8], usize>,
@@ -29,10 +30,10 @@ struct Tally<'s> {
 }
 
 impl Store {
-    pub(super) fn read_sizes(&self, query: SizeQuery<'_>, writer: &mut Writer<'_>) {
-        let mut tally = Tally {
+    pub(super) fn read_sizes(&self, query: SizeQuery<'_>, writer: &mut ReplyWriter<'_>) {
+        let mut tally = SizePageBuilder {
             query,
-            search: Search::new(if let Measure::Matches(text) = query.measure { text } else { b"" }),
+            search: SubstringSearch::new(if let Measure::Matches(text) = query.measure { text } else { b"" }),
             rows: Vec::new(),
             rows_max: (query.limit as usize).min(self.work_limits.range_keys).max(1),
             index_by_name: BTreeMap::new(),
@@ -48,11 +49,15 @@ impl Store {
         tally.rows.sort_unstable_by_key(|row| row.name);
         let rows = encode_list(&tally.rows);
         let largest = encode_list(&tally.largest);
-        writer.sizes(SizePage { rows: List::new(&rows), largest: List::new(&largest), cursor: cursor.as_deref() });
+        writer.write_sizes(SizePage {
+            rows: List::new(&rows),
+            largest: List::new(&largest),
+            cursor: cursor.as_deref(),
+        });
     }
 
     /// Adds keys to the page until it is full. Returns the first key that does not fit.
-    fn tally_keys<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
+    fn tally_keys<'s>(&'s self, tally: &mut SizePageBuilder<'s>) -> Option<Vec<u8>> {
         let SizeQuery { prefix, cursor, .. } = tally.query;
         let entries = self.entries.range(Bound::Included(&Key::new(cursor.max(prefix))));
         let mut entries = entries.take_while(|(key, _)| key.as_slice().starts_with(prefix));
@@ -62,7 +67,7 @@ impl Store {
 
     /// Adds changes to the page until it is full. Returns a cursor for the first change that does not fit: its
     /// revision, and its offset in that revision.
-    fn tally_history<'s>(&'s self, tally: &mut Tally<'s>) -> Option<Vec<u8>> {
+    fn tally_history<'s>(&'s self, tally: &mut SizePageBuilder<'s>) -> Option<Vec<u8>> {
         let history = &self.history;
         let mut cursor = Cursor::new(tally.query.cursor);
         let first = match (cursor.u64().map(Revision), cursor.u64()) {
@@ -78,7 +83,7 @@ impl Store {
     }
 }
 
-impl<'s> Tally<'s> {
+impl<'s> SizePageBuilder<'s> {
     /// Counts a key or a change in its row. Returns false if the page is full. The first key or change of a page always
     /// fits.
     fn add(&mut self, key: &'s [u8], value_bytes: usize) -> bool {
@@ -105,14 +110,14 @@ impl<'s> Tally<'s> {
     /// match the query.
     fn name_of_row(&self, key: &'s [u8]) -> Option<(&'s [u8], bool)> {
         let SizeQuery { prefix, measure, .. } = self.query;
-        let mut levels = levels(key, prefix.len());
+        let mut levels = level_prefixes(key, prefix.len());
         match measure {
             Measure::History { .. } if !key.starts_with(prefix) => None,
             Measure::Keys { depth } | Measure::History { depth } => {
                 Some((levels.take(depth.into()).last().unwrap_or(prefix), true))
             }
             Measure::Children => Some(levels.next().map_or((key, false), |child| (child, true))),
-            Measure::Matches(_) => self.search.is_in(key).then_some((key, false)),
+            Measure::Matches(_) => self.search.occurs_in(key).then_some((key, false)),
         }
     }
 
@@ -134,14 +139,14 @@ impl<'s> Tally<'s> {
 
 /// A case-insensitive substring search (Knuth-Morris-Pratt). A user chooses both the text and the keys, so the search
 /// must take linear time even in the worst case.
-struct Search {
+struct SubstringSearch {
     text: Vec<u8>,
     /// The failure function: `borders[i]` is the length of the longest proper prefix of `text[..=i]` that is also its
     /// suffix.
     borders: Vec<usize>,
 }
 
-impl Search {
+impl SubstringSearch {
     fn new(text: &[u8]) -> Self {
         let mut search = Self { text: text.to_ascii_lowercase(), borders: Vec::from([0]) };
         let mut matched = 0;
@@ -161,7 +166,7 @@ impl Search {
         matched + usize::from(self.text[matched] == byte)
     }
 
-    fn is_in(&self, key: &[u8]) -> bool {
+    fn occurs_in(&self, key: &[u8]) -> bool {
         let mut matched = 0;
         let mut bytes = key.iter();
         while matched < self.text.len() {
@@ -182,7 +187,7 @@ mod tests {
         let text_of = |number: u32| format!("{number:b}")[1..].replace('0', "a").replace('1', "B");
         for key in (1..512).map(text_of) {
             for text in (1..64).map(text_of) {
-                let is_found = Search::new(text.to_uppercase().as_bytes()).is_in(key.as_bytes());
+                let is_found = SubstringSearch::new(text.to_uppercase().as_bytes()).occurs_in(key.as_bytes());
                 assert_eq!(is_found, key.contains(&text), "{text} in {key}");
             }
         }

@@ -96,7 +96,7 @@ impl Store {
         let Some(snapshot_progress) = &mut self.snapshot_progress else { return Captured::End };
         if let Some(head) = snapshot_progress.head.take() {
             part.extend_from_slice(&head);
-            return Captured::Taken;
+            return Captured::Returned;
         }
         if let Some(captured) = self.stream.snapshot_next(part).or_else(|| self.users.snapshot_next(part)) {
             return captured;
@@ -197,7 +197,7 @@ impl Store {
                 let before =
                     if part.flag()? { Some(decode_entry(xxh3_64(key), &mut part, &self.timestamps)?) } else { None };
                 for timestamp in before.iter().map(|entry| entry.timestamp).chain([timestamp]) {
-                    self.timestamps.authors.count(timestamp.author(), 0, revision);
+                    self.timestamps.authors.adjust_references(timestamp.author(), 0, revision);
                 }
                 let change = Change { revision, key: Key::new(key), before, is_deletion, timestamp };
                 let is_valid = part.is_empty() && revision <= self.revision;
@@ -215,7 +215,7 @@ impl Store {
         if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
             return None;
         }
-        self.timestamps.authors.count(entry.timestamp.author(), 1, Revision(0));
+        self.timestamps.authors.adjust_references(entry.timestamp.author(), 1, Revision(0));
         self.create(key, key_hash, entry);
         Some(())
     }

@@ -11,13 +11,13 @@ use super::{
     history::{History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
-    scrub::Summed,
+    scrub::HashSummed,
     table::Table,
 };
 use crate::{
     Codec, Cursor, ExecutionError, Keys, Metadata, Watch,
     auth::{from_bytes, to_bytes},
-    reply::Writer,
+    reply::ReplyWriter,
     stream::{BackupRequest, Page, Point, Record, RecordWriter, StreamChange},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -93,7 +93,7 @@ impl Stream {
         Self { state: State { last_backup, ancestors: self.state.ancestors, ..State::default() }, ..Self::default() }
     }
 
-    pub fn hash_with(&self, hash: u64) -> u64 {
+    pub fn combine_hash(&self, hash: u64) -> u64 {
         let State { first, next_row, last_backup, ancestors } = self.state;
         if self.state == State::default() {
             return hash;
@@ -105,7 +105,7 @@ impl Stream {
         hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
     }
 
-    pub fn table(&mut self) -> &mut dyn Summed {
+    pub fn table(&mut self) -> &mut dyn HashSummed {
         &mut self.rows
     }
 
@@ -122,7 +122,7 @@ impl Stream {
         part.push(STATE);
         point.encode(part);
         part.extend(to_bytes(&state));
-        Some(Captured::Taken)
+        Some(Captured::Returned)
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -189,7 +189,7 @@ impl Store {
     pub(super) fn execute_backup(
         &mut self,
         request: BackupRequest,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         let end = self.stream_end();
         let state = &mut self.stream.state;
@@ -199,7 +199,7 @@ impl Store {
             BackupRequest::Read { .. } | BackupRequest::IsAncestor(_) => return Err(ExecutionError::Malformed),
             BackupRequest::Follow => {
                 state.first.get_or_insert(end.position);
-                writer.stream(&Page { first: end.position, end, more: false, records: b"" });
+                writer.write_stream_page(&Page { first: end.position, end, more: false, records: b"" });
             }
             BackupRequest::Report { time, warn_after } => {
                 // A report without a time counts only if it is the first report. It starts the timer, so that a backup
@@ -211,7 +211,7 @@ impl Store {
                     state.last_backup =
                         Some(LastBackup { time, overdue_at: (warn_after > Nanos::ZERO).then_some(overdue_at) });
                 }
-                writer.done();
+                writer.write_done();
             }
         }
         Ok(())
@@ -239,7 +239,7 @@ impl Store {
         &self,
         first: u64,
         time: UnixTime,
-        writer: &mut Writer<'_>,
+        writer: &mut ReplyWriter<'_>,
     ) -> Result<(), ExecutionError> {
         if let Some(earliest) = self.earliest_time_at(first).filter(|earliest| time < *earliest) {
             return Err(ExecutionError::TimeTooOld(earliest));
@@ -288,7 +288,12 @@ impl Store {
                 if change.is_deletion { StreamChange::Delete { key } } else { StreamChange::Put { key, value, lease } };
             change.encode(&mut records.bytes);
         }
-        writer.stream(&Page { first, end, more: end.position < self.stream_end().position, records: &records.bytes });
+        writer.write_stream_page(&Page {
+            first,
+            end,
+            more: end.position < self.stream_end().position,
+            records: &records.bytes,
+        });
         Ok(())
     }
 
@@ -315,7 +320,7 @@ impl Store {
             Some(record.revision).filter(|revision| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&revision.0))?;
         let shift = if let StreamChange::Step { shift } = record.change { shift } else { self.calendar().shift() };
         self.timestamps.calendar.advance(record.timestamp.time, shift);
-        self.timestamps.begin_as(record.timestamp);
+        self.timestamps.set_current(record.timestamp);
         let start = self.history.end();
         let timestamp = self.timestamps.current();
         match record.change {

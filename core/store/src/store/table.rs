@@ -1,12 +1,12 @@
 //! An ordered map that is part of the replicated state: it has a hash, and can be written to a snapshot in steps.
 
-use super::scrub::{SumCheck, Summed};
+use super::scrub::{HashSummed, SumCheck};
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::{Bound, Deref};
 use iosdb_core::{
     audit::{self, AuditResult},
-    service::{Capture, Captured, Scrubbed},
+    service::{Capture, Captured, ScrubResult},
     work::Work,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -45,15 +45,15 @@ where
     pub fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
         let before = self.rows.remove(&key);
         if let Some(capture) = self.capture.as_mut().filter(|_| before.is_some() || value.is_some()) {
-            capture.keep(&key, || before.clone());
+            capture.save_original(&key, || before.clone());
         }
-        if let Some((hash, bytes)) = before.as_ref().map(|value| Self::measure(&key, value)) {
+        if let Some((hash, bytes)) = before.as_ref().map(|value| Self::hash_and_size(&key, value)) {
             self.hash = self.hash.wrapping_sub(hash);
             self.bytes -= bytes;
             self.check.replace(&key, hash, 0);
         }
         if let Some(value) = value {
-            let (hash, bytes) = Self::measure(&key, &value);
+            let (hash, bytes) = Self::hash_and_size(&key, &value);
             self.hash = self.hash.wrapping_add(hash);
             self.bytes += bytes;
             self.check.replace(&key, 0, hash);
@@ -63,7 +63,7 @@ where
     }
 
     /// The hash and the size in bytes of an encoded row.
-    fn measure(key: &K, value: &V) -> (u64, usize) {
+    fn hash_and_size(key: &K, value: &V) -> (u64, usize) {
         let row = to_bytes(&(key, value));
         (xxh3_64_with_seed(&row, TAG.into()), row.len())
     }
@@ -101,19 +101,19 @@ where
 
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
         audit::require(has_snapshot || self.capture.is_none(), "rows are saved for a snapshot that has ended")?;
-        let rows = self.rows.iter().map(|(key, value)| Self::measure(key, value));
+        let rows = self.rows.iter().map(|(key, value)| Self::hash_and_size(key, value));
         let sums = rows.fold((0_u64, 0), |sums, (hash, bytes)| (sums.0.wrapping_add(hash), sums.1 + bytes));
         audit::compare("hash and bytes of a table", (self.hash, self.bytes), sums)
     }
 }
 
-impl<K, V, const TAG: u8> Summed for Table<K, V, TAG>
+impl<K, V, const TAG: u8> HashSummed for Table<K, V, TAG>
 where
     K: Ord + Clone + Serialize + DeserializeOwned,
     V: Clone + Serialize + DeserializeOwned,
 {
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
-        self.check.step(&self.rows, self.hash, budget, |key, value| Some(Self::measure(key, value)))
+    fn scrub(&mut self, budget: &mut Work) -> ScrubResult {
+        self.check.step(&self.rows, self.hash, budget, |key, value| Some(Self::hash_and_size(key, value)))
     }
 
     fn unwritten_sum(&self) -> u64 {

@@ -6,7 +6,7 @@ use super::{
     Store,
     authors::{self, AUTHOR, AuthorId, Authors, ID_BITS},
     history::Position,
-    scrub::Summed,
+    scrub::HashSummed,
     table::Table,
 };
 use crate::{
@@ -96,12 +96,12 @@ impl Timestamps {
     /// Prepares for a restored cluster, which has no history.
     pub fn forget_history(&mut self) {
         self.calendar.restart();
-        self.authors.collect(Revision(u64::MAX));
+        self.authors.remove_unreferenced(Revision(u64::MAX));
     }
 
     /// Makes `caller` the author of the changes that follow.
     #[inline]
-    pub fn begin(&mut self, caller: CallerRef<'_>) {
+    pub fn set_author(&mut self, caller: CallerRef<'_>) {
         if self.now().is_known() {
             self.current =
                 PackedTimestamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
@@ -109,7 +109,7 @@ impl Timestamps {
     }
 
     /// Sets the timestamp of the changes that follow. Its steady time is capped at that of the last batch.
-    pub fn begin_as(&mut self, ChangeTimestamp { time, author }: ChangeTimestamp<'_>) {
+    pub fn set_current(&mut self, ChangeTimestamp { time, author }: ChangeTimestamp<'_>) {
         let author = match author {
             _ if !self.now().is_known() => authors::UNKNOWN,
             Author::LeaseExpiry => authors::LEASE_EXPIRY,
@@ -127,7 +127,7 @@ impl Timestamps {
     /// of that change's author may have been reused.
     pub fn unpack(&self, timestamp: PackedTimestamp) -> ChangeTimestamp<'_> {
         ChangeTimestamp {
-            time: self.calendar.time_of_day(timestamp.time()),
+            time: self.calendar.wall_clock_time(timestamp.time()),
             author: self.authors.get(timestamp.author()),
         }
     }
@@ -135,8 +135,10 @@ impl Timestamps {
     /// Sets or removes the timestamp of a lease's grant. Returns the previous one.
     pub fn set_grant(&mut self, lease: LeaseId, timestamp: Option<PackedTimestamp>) -> Option<PackedTimestamp> {
         let timestamp = timestamp.filter(|timestamp| timestamp.time().is_known());
-        timestamp.into_iter().for_each(|timestamp| self.authors.count(timestamp.author(), 1, Revision(0)));
-        self.grants.set(lease.0, timestamp).inspect(|before| self.authors.count(before.author(), -1, Revision(0)))
+        timestamp.into_iter().for_each(|timestamp| self.authors.adjust_references(timestamp.author(), 1, Revision(0)));
+        self.grants
+            .set(lease.0, timestamp)
+            .inspect(|before| self.authors.adjust_references(before.author(), -1, Revision(0)))
     }
 
     fn clock(&self) -> [u64; 3] {
@@ -146,18 +148,18 @@ impl Timestamps {
     fn clock_part(&self) -> Vec<u8> {
         let mut part = Vec::new();
         push_numbers(&mut part, CLOCK, self.clock());
-        self.calendar.step_words().for_each(|words| push_words(&mut part, words));
+        self.calendar.encoded_steps().for_each(|words| push_words(&mut part, words));
         part
     }
 
-    pub fn hash_with(&self, state: u64) -> u64 {
+    pub fn combine_hash(&self, state: u64) -> u64 {
         let [now, time, revision] = self.clock();
         let tables = self.authors.names.hash ^ self.grants.hash;
-        let state = self.calendar.step_words().fold(state, |hash, step| hash_words([hash, hash_words(step)]));
+        let state = self.calendar.encoded_steps().fold(state, |hash, step| hash_words([hash, hash_words(step)]));
         hash_words([state, now, time, revision, tables])
     }
 
-    pub fn tables(&mut self) -> [&mut dyn Summed; 2] {
+    pub fn tables(&mut self) -> [&mut dyn HashSummed; 2] {
         [&mut self.authors.names, &mut self.grants]
     }
 
@@ -173,7 +175,7 @@ impl Timestamps {
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
         if let Some(clock) = self.captured_clock.take() {
             part.extend(clock);
-            return Some(Captured::Taken);
+            return Some(Captured::Returned);
         }
         self.authors.names.snapshot_next(part).or_else(|| self.grants.snapshot_next(part))
     }
@@ -238,9 +240,13 @@ impl Store {
     #[inline]
     pub(super) fn count_authors(&mut self, start: Position) {
         for (_, change) in self.history.range(start..self.history.end()) {
-            self.timestamps.authors.count(change.timestamp.author(), i64::from(!change.is_deletion), change.revision);
+            self.timestamps.authors.adjust_references(
+                change.timestamp.author(),
+                i64::from(!change.is_deletion),
+                change.revision,
+            );
             if let Some(before) = &change.before {
-                self.timestamps.authors.count(before.timestamp.author(), -1, change.revision);
+                self.timestamps.authors.adjust_references(before.timestamp.author(), -1, change.revision);
             }
         }
     }

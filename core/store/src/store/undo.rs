@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Codec, ExecutionError, Keys, List,
-    reply::Writer,
+    reply::ReplyWriter,
     undo::{Candidate, PlanPage, PlanQuery, Scope},
 };
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use iosdb_core::{Revision, work};
 type KnownKey<'s> = (&'s Key, Option<&'s Entry>, Position);
 
 impl Store {
-    pub(super) fn plan_undo(&self, query: PlanQuery<'_>, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    pub(super) fn plan_undo(&self, query: PlanQuery<'_>, writer: &mut ReplyWriter<'_>) -> Result<(), ExecutionError> {
         let PlanQuery { keys, mut scope } = query;
         if scope.first < self.history.compacted() {
             return Err(ExecutionError::Compacted(self.history.compacted()));
@@ -33,9 +33,9 @@ impl Store {
         let mut steps = Vec::new();
         let mut next = None;
         let scope_start = self.history.first_at(scope.first);
-        for (visited, known @ (key, _, latest)) in self.known_keys(keys).enumerate() {
+        for (visited, known @ (key, _, latest)) in self.live_and_deleted_keys(keys).enumerate() {
             writer.meter.charge(visit_work(key.as_slice()) + work::SEARCH);
-            let candidate = if latest >= scope_start { self.candidate(known, scope) } else { None };
+            let candidate = if latest >= scope_start { self.undo_candidate(known, scope) } else { None };
             // Every candidate counts against the reply's byte limit, even if the key already has the wanted value,
             // because comparing the values takes time.
             let bytes = candidate
@@ -53,12 +53,12 @@ impl Store {
                 step.encode(&mut steps);
             }
         }
-        writer.undo_plan(PlanPage { steps: List::new(&steps), next });
+        writer.write_undo_plan(PlanPage { steps: List::new(&steps), next });
         Ok(())
     }
 
     /// What an undo of `scope` would restore for a key. `None` if the scope contains no change of that key.
-    fn candidate<'s>(&'s self, (key, current, latest): KnownKey<'s>, scope: Scope) -> Option<Candidate<'s>> {
+    fn undo_candidate<'s>(&'s self, (key, current, latest): KnownKey<'s>, scope: Scope) -> Option<Candidate<'s>> {
         let history = &self.history;
         let key = key.as_slice();
         let changed = history.get(latest)?.revision;
@@ -76,7 +76,7 @@ impl Store {
     }
 
     /// The existing keys, and the deleted keys whose deletion is still in the history, in key order.
-    fn known_keys<'s>(&'s self, keys: Keys<'s>) -> impl Iterator<Item = KnownKey<'s>> {
+    fn live_and_deleted_keys<'s>(&'s self, keys: Keys<'s>) -> impl Iterator<Item = KnownKey<'s>> {
         let from = Key::new(keys.first());
         let mut existing = self.entries.range(Bound::Included(&from)).peekable();
         let mut deleted = self.history.deleted_keys(&from, self.history.first()).peekable();

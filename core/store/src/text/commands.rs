@@ -2,7 +2,7 @@
 
 use super::InvalidCommand;
 use crate::{
-    Found, Keys, List, Operation, OperationReply, Pair, Part, Put, PutLease, Range, Transaction, codec::Codec,
+    Keys, List, Operation, OperationReply, Pair, Part, Put, PutLease, Range, RangeResult, Transaction, codec::Codec,
 };
 use alloc::{
     borrow::Cow,
@@ -136,11 +136,11 @@ impl Options {
                 continue;
             }
             let (name, inline_value) = split_option(&token.bytes);
-            let shown = name.escape_ascii();
+            let escaped_name = name.escape_ascii();
             let mut value = || {
                 inline_value.or_else(|| tokens.next().map(|token| &*token.bytes)).ok_or_else(|| {
                     InvalidCommand(format!(
-                        "{shown} needs a word after it; write \"{shown}\" with quotes if it is data"
+                        "{escaped_name} needs a word after it; write \"{escaped_name}\" with quotes if it is data"
                     ))
                 })
             };
@@ -149,13 +149,13 @@ impl Options {
                     options.is_prefix = true;
                     arguments.extend(inline_value);
                 }
-                b"--at" | b"--rev" => options.at = Revision(number(value()?)?),
-                b"--limit" => options.limit = number(value()?)?,
+                b"--at" | b"--rev" => options.at = Revision(parse_number(value()?)?),
+                b"--limit" => options.limit = parse_number(value()?)?,
                 b"--lease" => {
                     let id = value()?;
-                    options.lease = if id == b"keep" { PutLease::Keep } else { PutLease::To(lease(id)?) };
+                    options.lease = if id == b"keep" { PutLease::Keep } else { PutLease::To(parse_lease_id(id)?) };
                 }
-                _ if inline_value.is_some() => return Err(InvalidCommand(format!("{shown} takes no value"))),
+                _ if inline_value.is_some() => return Err(InvalidCommand(format!("{escaped_name} takes no value"))),
                 b"--keys-only" => options.part = Part::Keys,
                 _ => options.is_sequential = true,
             }
@@ -208,9 +208,9 @@ pub(super) fn push_command(request: &mut Vec<u8>, tokens: &[Token<'_>]) -> Resul
         }
         (b"cas", &[key, old, value], false) => push(Transaction::compare_and_set(key, Some(old), value).operation()),
         (b"incr", &[key], false) => push(Operation::Increment { key, by: 1 }),
-        (b"incr", &[key, delta], false) => push(Operation::Increment { key, by: number(delta)? }),
+        (b"incr", &[key, delta], false) => push(Operation::Increment { key, by: parse_number(delta)? }),
         (b"lease", arguments, false) => push_lease(request, arguments)?,
-        (b"compact", &[revision], false) => push(Operation::Compact { revision: Revision(number(revision)?) }),
+        (b"compact", &[revision], false) => push(Operation::Compact { revision: Revision(parse_number(revision)?) }),
         (_, _, true) => return Err(InvalidCommand(format!("--prefix takes one word, not {}", arguments.len()))),
         _ => return Err(usage_error(&String::from_utf8_lossy(name), arguments.len())),
     }
@@ -227,11 +227,13 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidC
         }
         [b"refresh", id] => {
             let mut leases = Vec::new();
-            lease(id)?.encode(&mut leases);
+            parse_lease_id(id)?.encode(&mut leases);
             Operation::Refresh { leases: List::new(&leases) }.encode(request);
         }
-        [b"revoke", id] => Operation::Revoke { lease: lease(id)? }.encode(request),
-        [b"show" | b"timetolive", id] => Operation::ShowLease { lease: lease(id)?, keys: true }.encode(request),
+        [b"revoke", id] => Operation::Revoke { lease: parse_lease_id(id)? }.encode(request),
+        [b"show" | b"timetolive", id] => {
+            Operation::ShowLease { lease: parse_lease_id(id)?, keys: true }.encode(request)
+        }
         [b"ls" | b"list"] => Operation::Leases { from: LeaseId::NONE }.encode(request),
         [] => return Err(usage_error("lease", 0)),
         [subcommand, ..] => {
@@ -242,12 +244,12 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidC
 }
 
 /// Parses a whole number.
-pub(super) fn number<T: FromStr>(text: &[u8]) -> Result<T, InvalidCommand> {
+pub(super) fn parse_number<T: FromStr>(text: &[u8]) -> Result<T, InvalidCommand> {
     parse(text, "not a whole number, or too large")
 }
 
 /// Parses the id of a lease, in the form in which `lease grant` returns it.
-pub(super) fn lease(text: &[u8]) -> Result<LeaseId, InvalidCommand> {
+pub(super) fn parse_lease_id(text: &[u8]) -> Result<LeaseId, InvalidCommand> {
     parse(text, "not the id of a lease")
 }
 
@@ -330,7 +332,7 @@ fn is_compare_and_set(otherwise: List<'_, Operation<'_>>) -> bool {
     otherwise.into_iter().next().is_some_and(is_keys_only_get)
 }
 
-fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) -> Vec<u8> {
+fn format_found(range: &Range<'_>, found: &RangeResult<'_>, is_complete: &mut bool) -> Vec<u8> {
     let is_truncated = found.more && found.count < u64::from(range.limit);
     *is_complete &= !is_truncated;
     let mut text = match (range.part, range.keys, found.first()) {
@@ -351,7 +353,7 @@ fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) ->
 }
 
 /// Formats pairs, or only their keys. Every line ends with a line break, including the last one.
-pub(super) fn format_pairs(part: Part, found: &Found<'_>) -> Vec<u8> {
+pub(super) fn format_pairs(part: Part, found: &RangeResult<'_>) -> Vec<u8> {
     let line = |pair: Pair<'_>| match part {
         Part::Keys => [pair.key, b"\n"].concat(),
         _ => [pair.key, b", ", pair.value, b"\n"].concat(),

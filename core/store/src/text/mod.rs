@@ -75,7 +75,7 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     let line = line.strip_suffix('\r').unwrap_or(line);
     let mut request = Vec::new();
     parser::parse(line, &mut request)?;
-    finish(request)
+    check_request(request)
 }
 
 /// Parses one command into a request, and also returns whether the request is read-only. The arguments may contain any
@@ -85,7 +85,7 @@ pub fn parse_arguments(arguments: &[&[u8]]) -> Result<(Access, Bytes), InvalidCo
         arguments.iter().map(|argument| Token { bytes: Cow::Borrowed(*argument), is_quoted: true }).collect();
     let mut request = Vec::new();
     commands::push_command(&mut request, &tokens)?;
-    finish(request)
+    check_request(request)
 }
 
 /// Splits a line with one command into words, by this module's quoting rules. Used for commands that are not store
@@ -100,7 +100,7 @@ pub fn split_before(line: &str, is_match: impl Fn(&str) -> bool) -> (&str, &str)
     line.split_at(parser::find_token(line, &is_match))
 }
 
-fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
+fn check_request(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
     let access = request::check(&request).map_err(|error| InvalidCommand(error.to_string()))?;
     Ok((access, Bytes::from(request)))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     COMMANDS, InvalidCommand,
-    commands::{Token, lease, number, push_command},
+    commands::{Token, parse_lease_id, parse_number, push_command},
 };
 use crate::{
     Compare, Keys, List, Operation, Relation, Target,
@@ -54,7 +54,7 @@ enum Terminator {
 pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
-    parser.commands(request).map(drop)
+    parser.parse_commands(request).map(drop)
 }
 
 /// Splits a line into words. The line must hold only one command.
@@ -101,19 +101,19 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses commands up to the end of the line or the end of the enclosing branch.
-    fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
+    fn parse_commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
-            let terminator = self.command(request)?;
+            let terminator = self.parse_command(request)?;
             if terminator != Terminator::Semicolon {
                 return Ok(terminator);
             }
         }
     }
 
-    fn command(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
+    fn parse_command(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         let position = self.position();
         if self.take("if") {
-            return self.transaction(position, request);
+            return self.parse_transaction(position, request);
         }
         let mut tokens = Vec::new();
         let terminator = loop {
@@ -151,7 +151,7 @@ impl<'l> Parser<'l> {
         for (keyword, terminator) in [("else", Terminator::Else), ("end", Terminator::End)] {
             if self.depth > 0 && self.is_next(keyword) {
                 if last.is_none() {
-                    return Err(self.unexpected("a command"));
+                    return Err(self.unexpected_token_error("a command"));
                 }
                 self.take(keyword);
                 return Ok(Some(terminator));
@@ -161,7 +161,11 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a transaction after its `if`. `position` is the position of the `if`.
-    fn transaction(&mut self, position: Position<'_>, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
+    fn parse_transaction(
+        &mut self,
+        position: Position<'_>,
+        request: &mut Vec<u8>,
+    ) -> Result<Terminator, InvalidCommand> {
         if self.depth == DEPTH_MAX {
             return Err(error_at(position, BadRequest::TooDeep.to_string()));
         }
@@ -169,18 +173,18 @@ impl<'l> Parser<'l> {
         let mut then = Vec::new();
         let mut otherwise = Vec::new();
         loop {
-            self.condition(&mut compares)?;
+            self.parse_condition(&mut compares)?;
             if self.take("then") {
                 break;
             }
             if !self.take("and") {
-                return Err(self.unexpected("\"and\" or \"then\""));
+                return Err(self.unexpected_token_error("\"and\" or \"then\""));
             }
         }
         self.depth += 1;
-        let mut terminator = self.commands(&mut then)?;
+        let mut terminator = self.parse_commands(&mut then)?;
         if terminator == Terminator::Else {
-            terminator = self.commands(&mut otherwise)?;
+            terminator = self.parse_commands(&mut otherwise)?;
         }
         self.depth -= 1;
         let operation =
@@ -192,42 +196,46 @@ impl<'l> Parser<'l> {
             }
             Terminator::End => {
                 let end = Token { bytes: Cow::Borrowed(b"end"), is_quoted: false };
-                self.take_terminator(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
+                self.take_terminator(Some(&end))?
+                    .ok_or_else(|| self.unexpected_token_error("a semicolon or the end of the line"))
             }
             terminator => Ok(terminator),
         }
     }
 
     /// Parses a condition, such as `version(a) = 0` or `modified(prefix a/) < 7`.
-    fn condition(&mut self, compares: &mut Vec<u8>) -> Result<(), InvalidCommand> {
+    fn parse_condition(&mut self, compares: &mut Vec<u8>) -> Result<(), InvalidCommand> {
         let Some((field, rest)) = self.rest.split_once('(').filter(|(field, _)| FIELDS.contains(field)) else {
             let fields = FIELDS.join(", ");
-            return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0 (the fields are {fields})")));
+            return Err(self
+                .unexpected_token_error(&format!("a condition, such as version(KEY) = 0 (the fields are {fields})")));
         };
         self.advance_to(rest);
         let is_prefix = self.take("prefix");
-        let key = self.key()?;
-        let Some(rest) = self.rest.strip_prefix(')') else { return Err(self.unexpected("\")\" after the key")) };
+        let key = self.parse_key()?;
+        let Some(rest) = self.rest.strip_prefix(')') else {
+            return Err(self.unexpected_token_error("\")\" after the key"));
+        };
         self.advance_to(rest);
         let after_symbol = self.rest.trim_start_matches(['=', '!', '<', '>']);
         let symbol = &self.rest[..self.rest.len() - after_symbol.len()];
         let Some((_, relation)) = RELATIONS.into_iter().find(|(name, _)| *name == symbol) else {
-            return Err(self.unexpected("=, !=, < or >"));
+            return Err(self.unexpected_token_error("=, !=, < or >"));
         };
         self.advance_to(after_symbol);
         let position = self.position();
         if self.rest.is_empty() || ["and", "then"].into_iter().any(|keyword| self.is_next(keyword)) {
-            return Err(self.unexpected("a value"));
+            return Err(self.unexpected_token_error("a value"));
         }
-        let value = self.take_token()?.ok_or_else(|| self.unexpected("a value"))?;
+        let value = self.take_token()?.ok_or_else(|| self.unexpected_token_error("a value"))?;
         let value = &*value.bytes;
         let with_position = |InvalidCommand(reason)| error_at(position, reason);
         let target = match field {
             "value" => Target::Value(value),
-            "version" => Target::Version(number(value).map_err(with_position)?),
-            "created" => Target::Created(Revision(number(value).map_err(with_position)?)),
-            "modified" => Target::Modified(Revision(number(value).map_err(with_position)?)),
-            _ => Target::Lease(lease(value).map_err(with_position)?),
+            "version" => Target::Version(parse_number(value).map_err(with_position)?),
+            "created" => Target::Created(Revision(parse_number(value).map_err(with_position)?)),
+            "modified" => Target::Modified(Revision(parse_number(value).map_err(with_position)?)),
+            _ => Target::Lease(parse_lease_id(value).map_err(with_position)?),
         };
         let mut end = Vec::new();
         let keys = if is_prefix { Keys::with_prefix(key.as_bytes(), b"", &mut end) } else { Keys::One(key.as_bytes()) };
@@ -236,7 +244,7 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses the key of a condition. Consumes neither of the parentheses around it.
-    fn key(&mut self) -> Result<Cow<'l, str>, InvalidCommand> {
+    fn parse_key(&mut self) -> Result<Cow<'l, str>, InvalidCommand> {
         if self.rest.starts_with(['"', '\'']) {
             let (key, rest) = quoted_text(self.rest)?;
             self.advance_to(rest);
@@ -245,7 +253,7 @@ impl<'l> Parser<'l> {
         let key = &self.rest[..self.rest.find([' ', ')']).unwrap_or(self.rest.len())];
         check_visible(key)?;
         if key.is_empty() {
-            return Err(self.unexpected("a key"));
+            return Err(self.unexpected_token_error("a key"));
         }
         self.advance_to(&self.rest[key.len()..]);
         Ok(Cow::Borrowed(key))
@@ -279,7 +287,7 @@ impl<'l> Parser<'l> {
         Ok(text.map(|text| Token { bytes: into_byte_cow(text), is_quoted }))
     }
 
-    fn unexpected(&self, expected: &str) -> InvalidCommand {
+    fn unexpected_token_error(&self, expected: &str) -> InvalidCommand {
         let text = self.rest.split(' ').next().unwrap_or_default();
         let found: String = text.chars().take(SHOWN_CHARS_MAX).collect();
         let actual = if text.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
@@ -338,14 +346,15 @@ fn bracketed_len(text: &str) -> Option<usize> {
 /// Parses an unquoted word at the start of `rest`, whose first `bracketed` bytes are taken as they are. Returns the
 /// word and the text after it. The word is `None` if `rest` begins with the semicolon that separates commands.
 fn unquoted_token(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
-    let whole = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
-    let text = whole.strip_suffix(';').unwrap_or(whole);
+    let whole_token = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
+    let text = whole_token.strip_suffix(';').unwrap_or(whole_token);
     check_visible(&text[bracketed..])?;
     let begins_command =
         |(_, after): (&str, &str)| COMMANDS.iter().any(|command| command.name.split(' ').next() == Some(after));
     if text.ends_with(';') || text.rsplit_once(';').is_some_and(begins_command) {
         return Err(InvalidCommand(format!(
-            "commands are separated by one semicolon and a space; write \"{whole}\" with quotes if that is one word"
+            "commands are separated by one semicolon and a space; write \"{whole_token}\" with quotes if that is one \
+             word"
         )));
     }
     let after = &rest[text.len()..];

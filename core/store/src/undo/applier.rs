@@ -63,7 +63,7 @@ impl Applier {
     pub fn request(&self) -> Option<(Access, Bytes)> {
         let mut request = Vec::new();
         for position in &self.unverified {
-            verification(self.step(*position)).operation().encode(&mut request);
+            verifying_transaction(self.step(*position)).operation().encode(&mut request);
         }
         if !request.is_empty() {
             return Some((Access::Read, request.into()));
@@ -158,7 +158,7 @@ fn conditional_write(Step { key, wanted, replaced, changed, .. }: Step<'_>) -> T
 }
 
 /// A transaction that succeeds if the key has the wanted state.
-fn verification(Step { key, wanted, .. }: Step<'_>) -> Transaction {
+fn verifying_transaction(Step { key, wanted, .. }: Step<'_>) -> Transaction {
     let Some(Content { value, lease }) = wanted else { return Transaction::default().when(Compare::absent(key)) };
     let has_value = Compare::value(key, value);
     Transaction::default().when(has_value).when(Compare { target: Target::Lease(lease), ..has_value })

@@ -3,7 +3,8 @@
 
 use super::Candidate;
 use crate::{
-    Codec, ExecutionError, Found, Keys, List, Operation, OperationReply, Pair, Range, Reply, ReplyError, encode_list,
+    Codec, ExecutionError, Keys, List, Operation, OperationReply, Pair, Range, RangeResult, Reply, ReplyError,
+    encode_list,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,7 @@ pub enum Side {
 #[derive(Clone, Debug)]
 pub struct Merge {
     /// The revision at which the source is read. `Revision(0)` means the source's current revision.
-    at: Revision,
+    source_revision: Revision,
     with_leases: bool,
     /// The keys that are still to be read from the source.
     unread: Option<KeyRange>,
@@ -34,19 +35,19 @@ pub struct Merge {
     /// The leases in `wanted` that have not been looked up in the cluster yet.
     unchecked_leases: BTreeSet<LeaseId>,
     /// The leases in `wanted` that no longer exist in the cluster.
-    ended_leases: BTreeSet<LeaseId>,
+    missing_leases: BTreeSet<LeaseId>,
 }
 
 impl Merge {
     pub fn new(keys: Keys<'_>, at: Revision, with_leases: bool) -> Self {
         Self {
-            at,
+            source_revision: at,
             with_leases,
             unread: Some(keys.into()),
             wanted: Bytes::new(),
             uncompared: None,
             unchecked_leases: BTreeSet::new(),
-            ended_leases: BTreeSet::new(),
+            missing_leases: BTreeSet::new(),
         }
     }
 
@@ -57,7 +58,10 @@ impl Merge {
         } else if let Some(keys) = &self.uncompared {
             (Side::Cluster, Operation::Range(Range::new(keys.into())))
         } else {
-            (Side::Source, Operation::Range(Range { at: self.at, ..Range::new(self.unread.as_ref()?.into()) }))
+            (
+                Side::Source,
+                Operation::Range(Range { at: self.source_revision, ..Range::new(self.unread.as_ref()?.into()) }),
+            )
         };
         Some((side, encode_list(&[operation]).into()))
     }
@@ -68,7 +72,7 @@ impl Merge {
         match (self.unchecked_leases.pop_first(), Reply::only_outcome(reply)) {
             (Some(_), Ok(OperationReply::Lease { .. })) => {}
             (Some(lease), Err(ReplyError::Rejected(ExecutionError::LeaseNotFound(_)))) => {
-                self.ended_leases.insert(lease);
+                self.missing_leases.insert(lease);
             }
             (None, Ok(OperationReply::Found(found))) => match take_covered(&mut self.uncompared, &found) {
                 Some(covered) => return Ok(self.compare((&covered).into(), &found, revision)),
@@ -79,15 +83,15 @@ impl Merge {
         Ok(Bytes::new())
     }
 
-    fn begin_page(&mut self, reply: &Bytes, found: &Found<'_>) {
+    fn begin_page(&mut self, reply: &Bytes, found: &RangeResult<'_>) {
         self.uncompared = take_covered(&mut self.unread, found);
         self.wanted = reply.slice_ref(found.pairs.bytes());
         let leases = found.pairs.items().map(|pair| pair.metadata.lease);
         self.unchecked_leases = leases.filter(|lease| self.with_leases && *lease != LeaseId::NONE).collect();
-        self.ended_leases.clear();
+        self.missing_leases.clear();
     }
 
-    fn compare(&self, covered: Keys<'_>, current: &Found<'_>, revision: Revision) -> Bytes {
+    fn compare(&self, covered: Keys<'_>, current: &RangeResult<'_>, revision: Revision) -> Bytes {
         let wanted = List::<Pair<'_>>::new(&self.wanted).items().filter(|pair| covered.contains(pair.key));
         let mut states_by_key: BTreeMap<_, _> = wanted.map(|pair| (pair.key, (Some(pair), None))).collect();
         for pair in current.pairs.items() {
@@ -97,7 +101,7 @@ impl Merge {
         for (key, (wanted, current)) in states_by_key {
             let changed = current.map_or(revision, |pair| pair.metadata.modified);
             let candidate = Candidate { key, wanted, current, changed, has_newer_change: false };
-            if let Some(step) = candidate.step(self.with_leases, |lease| !self.ended_leases.contains(&lease)) {
+            if let Some(step) = candidate.step(self.with_leases, |lease| !self.missing_leases.contains(&lease)) {
                 step.encode(&mut steps);
             }
         }
@@ -107,7 +111,7 @@ impl Merge {
 
 /// Splits off and returns the first part of `keys`: the part that `page` covers. `page` is the reply to a read of
 /// `keys`. Afterwards `keys` holds the rest, or `None` if the page covers everything.
-fn take_covered(keys: &mut Option<KeyRange>, page: &Found<'_>) -> Option<KeyRange> {
+fn take_covered(keys: &mut Option<KeyRange>, page: &RangeResult<'_>) -> Option<KeyRange> {
     let mut covered = keys.take()?;
     if page.more {
         *keys = Some(KeyRange { first: page.next.to_vec(), end: covered.end.replace(page.next.to_vec()) });

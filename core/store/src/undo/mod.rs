@@ -57,7 +57,7 @@ impl Counts {
         self.restored + self.deleted
     }
 
-    pub fn left_alone(&self) -> u64 {
+    pub fn skipped_count(&self) -> u64 {
         self.conflicts + self.leased + self.too_large
     }
 }

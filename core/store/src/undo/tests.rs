@@ -18,7 +18,7 @@ impl Cluster {
     fn after(lines: &[&str]) -> Self {
         let limits = Limits { value_bytes_max: 10, ..Limits::default() };
         let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
-        cluster.0.set_time_of_day(UnixTime(1), None);
+        cluster.0.set_wall_clock_time(UnixTime(1), None);
         for lease in [7, 8].map(LeaseId) {
             cluster.send_request(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Nanos::secs(9) }]));
         }

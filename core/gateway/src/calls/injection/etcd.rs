@@ -27,7 +27,7 @@ const EXPIRED_TOKENS_MAX: usize = 4096;
 const WRITE_DELAY_MAX: Nanos = Nanos::millis(1500);
 
 /// The state of fault injection for one call.
-pub(crate) struct Injection {
+pub(crate) struct CallInjection {
     injector: Injector,
     method: String,
     token: Option<HeaderValue>,
@@ -45,18 +45,18 @@ enum Access {
 impl Injector {
     /// Starts fault injection for a call. If an earlier fault has expired the call's token, the token is replaced by
     /// one that no member accepts.
-    pub fn begin(&self, path: &str, credentials: &mut Option<HeaderValue>, needs_leader: bool) -> Box<Injection> {
+    pub fn begin(&self, path: &str, credentials: &mut Option<HeaderValue>, needs_leader: bool) -> Box<CallInjection> {
         if let Some(token) = credentials.as_mut().filter(|token| self.0.borrow().expired_tokens.contains(token)) {
             *token = HeaderValue::from_static("expired");
         }
         let is_password = |header: &HeaderValue| header.as_bytes().to_ascii_lowercase().starts_with(b"basic ");
         let token = credentials.clone().filter(|header| !is_password(header));
         let method = path.rsplit('/').next().unwrap_or_default().to_owned();
-        Box::new(Injection { injector: self.clone(), method, token, needs_leader, has_replied: Cell::new(false) })
+        Box::new(CallInjection { injector: self.clone(), method, token, needs_leader, has_replied: Cell::new(false) })
     }
 }
 
-impl Injection {
+impl CallInjection {
     /// Runs the service method `serve`, and possibly injects a fault. `is_valid` says whether a request passes the
     /// validation that etcd performs before anything else can fail. An invalid request gets no fault.
     pub async fn serve(
@@ -69,7 +69,7 @@ impl Injection {
         if !matches!(&*self.method, "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke") {
             return self.serve_stream(&call, start(call.revision_max)).await;
         }
-        let message = call.message().await.ok_or(error::MISSING_REQUEST)?;
+        let message = call.next_message().await.ok_or(error::MISSING_REQUEST)?;
         let request = decode(&self.method, message.clone()).map_err(|_| error::BAD_MESSAGE)?;
         let (key, access) = request.as_ref().map_or((Bytes::new(), Access::Write), classify);
         let fault_target = FaultTarget::new(&self.method, &key);
@@ -83,8 +83,8 @@ impl Injection {
         let is_valid = request.is_none_or(|request| is_valid(&call, request));
         let mut fault = is_valid.then(|| self.injector.decide(call.now(), &fault_target, &possible_kinds)).flatten();
         if let Some((_, range)) = fault.take_if(|fault| fault.kind == Kind::StaleRead).zip(lagging_range) {
-            let newest = call.with_member(|member| member.status.revision);
-            call.inbox.borrow_mut().put_back(range.encode_to_vec().into());
+            let newest = call.with_member_status(|member| member.status.revision);
+            call.inbox.borrow_mut().put_back_message(range.encode_to_vec().into());
             let result = self.run(&call, start(Revision(range.revision.cast_unsigned())), true).await;
             // If the older revision was compacted meanwhile, the method has not replied. The original request is then
             // served below, at the newest revision.
@@ -94,7 +94,7 @@ impl Injection {
                 return result;
             }
         }
-        call.inbox.borrow_mut().put_back(message);
+        call.inbox.borrow_mut().put_back_message(message);
         let result = match fault {
             Some(fault) => self.inject_fault(&call, start(call.revision_max), (&fault_target, access), fault).await,
             None => self.run(&call, start(call.revision_max), true).await,
@@ -111,7 +111,7 @@ impl Injection {
         let Request::RequestRange(range @ RangeRequest { serializable: true, revision: ..=0, .. }) = request else {
             return None;
         };
-        let (oldest, newest) = call.with_member(|member| (member.oldest_revision, member.status.revision));
+        let (oldest, newest) = call.with_member_status(|member| (member.oldest_revision, member.status.revision));
         let revision = self.injector.0.borrow().newest_shown_revision?.max(oldest);
         (revision < newest).then(|| RangeRequest { revision: revision.0.cast_signed(), ..range.clone() })
     }
@@ -173,7 +173,7 @@ impl Injection {
         sends_replies: bool,
     ) -> Poll<Result<(), Error>> {
         let first_new_output = call.shared.borrow().outputs.len();
-        let applied = call.with_member(|member| member.status.revision);
+        let applied = call.with_member_status(|member| member.status.revision);
         let polled = method.as_mut().poll(context);
         let outputs = &mut call.shared.borrow_mut().outputs;
         for output in outputs.split_off(first_new_output) {

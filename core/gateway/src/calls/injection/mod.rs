@@ -10,7 +10,7 @@ mod native;
 pub use native::Traffic;
 
 use super::Call;
-use crate::faults::{Decider, Fault, Kind, LOG_TARGET};
+use crate::faults::{Fault, FaultDecider, Kind, LOG_TARGET};
 use bytes::Bytes;
 use http::HeaderValue;
 use iosdb_core::{
@@ -37,10 +37,10 @@ const LOGGED_KEY_BYTES_MAX: usize = 100;
 
 /// A handle to the state of the faults, which all calls share.
 #[derive(Clone)]
-pub(crate) struct Injector(Rc<RefCell<State>>);
+pub(crate) struct Injector(Rc<RefCell<InjectorState>>);
 
-struct State {
-    decider: Decider,
+struct InjectorState {
+    decider: FaultDecider,
     /// The lease whose keep-alives are stalled, and the time at which the stall ends.
     stalled_lease: (LeaseId, Time),
     expired_tokens: VecDeque<HeaderValue>,
@@ -81,13 +81,13 @@ impl fmt::Display for FaultTarget {
 }
 
 impl Injector {
-    pub fn new(decider: Decider) -> Self {
+    pub fn new(decider: FaultDecider) -> Self {
         let expired_tokens = VecDeque::new();
         let newest_shown_revision = None;
         let late_write = (Bytes::new(), 0);
         let stalled = BTreeMap::new();
         let stalled_lease = (LeaseId::NONE, Time::ZERO);
-        Self(Rc::new(RefCell::new(State {
+        Self(Rc::new(RefCell::new(InjectorState {
             decider,
             stalled_lease,
             expired_tokens,
@@ -167,7 +167,7 @@ async fn inject_watch_fault(call: &Call, fault_target: &FaultTarget, kind: Kind)
     if kind == Kind::CompactedWatch {
         // The compaction must go beyond the revision that the client has seen, so wait for a newer revision. The wait
         // is short, because otherwise other faults would break the connection first.
-        let newest = || call.with_member(|member| member.status.revision);
+        let newest = || call.with_member_status(|member| member.status.revision);
         let first = newest();
         wait_while(call, EVENT_DELAY, || newest() == first).await;
         let revision = newest();

@@ -32,13 +32,13 @@ pub enum Traffic {
 }
 
 /// A request or watch that a fault has stalled.
-struct Stall {
+struct StalledRequest {
     injector: Injector,
     id: (ConnectionId, RequestKey),
     call: Call,
 }
 
-impl Stall {
+impl StalledRequest {
     fn release(&self, traffic: Traffic) {
         self.call.shared.borrow_mut().outputs.push(CallOutput::Release(self.id.0, traffic));
     }
@@ -153,17 +153,19 @@ impl Calls {
         injector: &Injector,
         id: (ConnectionId, RequestKey),
         caller: Caller,
-        fault: impl AsyncFnOnce(&Stall) + 'static,
+        fault: impl AsyncFnOnce(&StalledRequest) + 'static,
     ) -> Option<Traffic> {
         injector.0.borrow_mut().stalled.entry(id).or_default();
-        let run = async move |stall: Stall| {
+        let run = async move |stall: StalledRequest| {
             fault(&stall).await;
             let waiting = stall.injector.0.borrow_mut().stalled.remove(&id);
             waiting.into_iter().flatten().for_each(|response| stall.release(Traffic::Response(response)));
             Ok(())
         };
         let injector = injector.clone();
-        self.start((caller, false), CallOptions::default(), |call| Box::pin(run(Stall { injector, id, call })));
+        self.start((caller, false), CallOptions::default(), |call| {
+            Box::pin(run(StalledRequest { injector, id, call }))
+        });
         None
     }
 }

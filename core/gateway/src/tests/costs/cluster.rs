@@ -109,7 +109,9 @@ impl Cluster {
     }
 
     pub fn leader(&mut self) -> NodeId {
-        self.wait(|cluster| Some(cluster.ram.nodes().find(|node| node.status().role == ReportedRole::Leader)?.id()))
+        self.run_until(|cluster| {
+            Some(cluster.ram.nodes().find(|node| node.status().role == ReportedRole::Leader)?.id())
+        })
     }
 
     pub fn connect_etcd(&mut self, member: NodeId) -> ConnectionId {
@@ -131,7 +133,7 @@ impl Cluster {
     /// Verifies a password, as the server does during the handshake of a native connection.
     pub fn log_in(&mut self, member: NodeId, connection: ConnectionId, credentials: Credentials) {
         self.schedule(self.delays.client, Event::Login(member, connection, credentials));
-        self.wait(|cluster| take(&mut cluster.has_logged_in).then_some(()))
+        self.run_until(|cluster| take(&mut cluster.has_logged_in).then_some(()))
     }
 
     pub fn etcd(&mut self, connection: ConnectionId) -> &mut etcd::Client {
@@ -153,8 +155,10 @@ impl Cluster {
                     self.schedule(Nanos::ZERO, Event::Native(connection, ClientInput::Connected { endpoint }));
                 }
                 ClientOutput::Send { request, .. } => {
-                    let input =
-                        Input::Client { connection, request: request.by(Caller::ANONYMOUS.with_user(ROOT).unwrap()) };
+                    let input = Input::Client {
+                        connection,
+                        request: request.with_caller(Caller::ANONYMOUS.with_user(ROOT).unwrap()),
+                    };
                     self.schedule(self.delays.client, Event::Node(member, input));
                 }
                 ClientOutput::Complete { .. } | ClientOutput::Events { .. } => {
@@ -166,7 +170,7 @@ impl Cluster {
     }
 
     /// Runs until `poll` returns a value.
-    pub fn wait<T>(&mut self, mut poll: impl FnMut(&mut Self) -> Option<T>) -> T {
+    pub fn run_until<T>(&mut self, mut poll: impl FnMut(&mut Self) -> Option<T>) -> T {
         let end = self.ram.now + WAIT_MAX;
         loop {
             if let Some(value) = poll(self) {
@@ -248,14 +252,14 @@ impl Cluster {
             self.schedule(delays.member, Event::Node(to, Input::Peer { from, message }));
         }
         for id in self.ram.ids().iter() {
-            while let Some(completion) = self.ram.perform_disk(id) {
+            while let Some(completion) = self.ram.perform_disk_operation(id) {
                 self.syncs += 1;
                 self.schedule(delays.sync, Event::Node(id, completion));
             }
         }
         for (id, connection, response) in take(&mut self.ram.observer.0) {
             if connection.is_local() {
-                self.gateway(id).node_responded(now, connection, response);
+                self.gateway(id).on_node_response(now, connection, response);
             } else {
                 let input = ClientInput::Received { endpoint: ENDPOINT, response };
                 self.schedule(delays.client, Event::Native(connection, input));
@@ -271,7 +275,7 @@ impl Cluster {
         let status = node.status();
         let store = node.service();
         let storage = Storage::Writable;
-        let oldest_revision = store.oldest();
+        let oldest_revision = store.oldest_revision();
         let usage = store.usage();
         let auth = store.auth_status();
         gateway.run_iteration(
@@ -286,7 +290,7 @@ impl Cluster {
         let logins = gateway.take_logins().into_iter();
         let logins = logins.filter_map(|(_, caller)| caller.ok()?.borrowed().user().map(|_| Event::LoggedIn));
         let responses = gateway
-            .take_unsent()
+            .take_connections_with_output()
             .into_iter()
             .map(|connection| Event::Etcd(connection, gateway.take_output(connection)));
         for event in logins.chain(responses).collect::<Vec<_>>() {

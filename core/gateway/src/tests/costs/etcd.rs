@@ -70,8 +70,8 @@ impl Protocol for Etcd {
             }
             Kind::Grant => _ = self.grant(cluster),
             Kind::Refresh => self.call(cluster, "/etcdserverpb.Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id }),
-            Kind::Event => return self.event(cluster),
-            Kind::Handover => return self.handover(cluster),
+            Kind::Event => return self.perform_watch_event(cluster),
+            Kind::Handover => return self.perform_handover(cluster),
             Kind::Login => {
                 let request = pb::AuthenticateRequest { name: ROOT.into(), password: PASSWORD.into() };
                 let pb::AuthenticateResponse { token, .. } =
@@ -86,7 +86,7 @@ impl Protocol for Etcd {
 impl Etcd {
     fn open(&self, cluster: &mut Cluster, path: &str, request: impl Message) -> ClientCall {
         let token = self.token.as_deref().map(|token| ("token", token));
-        let call = cluster.wait(|cluster| cluster.etcd(self.connection).open(path, token.as_slice()).transpose());
+        let call = cluster.run_until(|cluster| cluster.etcd(self.connection).open(path, token.as_slice()).transpose());
         let mut call = call.unwrap();
         call.send(&request);
         call.close();
@@ -102,7 +102,7 @@ impl Etcd {
         self.call::<pb::LeaseGrantResponse>(cluster, "/etcdserverpb.Lease/LeaseGrant", request).id
     }
 
-    fn event(&mut self, cluster: &mut Cluster) -> Time {
+    fn perform_watch_event(&mut self, cluster: &mut Cluster) -> Time {
         let request_union =
             Some(RequestUnion::CreateRequest(pb::WatchCreateRequest { key: KEY, ..Default::default() }));
         let watch = &mut self.open(cluster, "/etcdserverpb.Watch/Watch", pb::WatchRequest { request_union });
@@ -113,7 +113,7 @@ impl Etcd {
         start
     }
 
-    fn handover(&self, cluster: &mut Cluster) -> Time {
+    fn perform_handover(&self, cluster: &mut Cluster) -> Time {
         let name = Bytes::from(format!("lock{}", cluster.next_id()));
         let lease = self.grant(cluster);
         let LockResponse { key, .. } = self.call(cluster, LOCK, LockRequest { name: name.clone(), lease });
@@ -127,7 +127,7 @@ impl Etcd {
 }
 
 fn next_reply<R: Message + Default>(call: &mut ClientCall, cluster: &mut Cluster) -> R {
-    let reply = cluster.wait(|_| if let Poll::Ready(reply) = call.poll_next() { Some(reply) } else { None });
+    let reply = cluster.run_until(|_| if let Poll::Ready(reply) = call.poll_next() { Some(reply) } else { None });
     reply.unwrap().expect("a call has a reply")
 }
 

@@ -60,7 +60,7 @@ impl Protocol for Native {
         let (mode, operation) = match kind {
             Kind::Put | Kind::PutAfterIdling => (WRITE, put),
             Kind::FirstPut => {
-                self.another(cluster).call(cluster, WRITE, put);
+                self.connect_another(cluster).call(cluster, WRITE, put);
                 return start;
             }
             Kind::Transaction => (WRITE, transaction.operation()),
@@ -70,8 +70,8 @@ impl Protocol for Native {
             Kind::TimeToLive => (READ, Operation::ShowLease { lease: self.lease, keys: true }),
             Kind::Grant => (WRITE, Operation::Grant { lease: LeaseId::NONE, ttl: TTL }),
             Kind::Refresh => (WRITE, Operation::Refresh { leases: List::new(&leases) }),
-            Kind::Event => return self.event(cluster),
-            Kind::Handover => return self.handover(cluster),
+            Kind::Event => return self.perform_watch_event(cluster),
+            Kind::Handover => return self.perform_handover(cluster),
             Kind::Login => {
                 let credentials = Credentials { user: ROOT.into(), password: PASSWORD.into() };
                 cluster.log_in(self.member, self.connection, credentials);
@@ -84,12 +84,12 @@ impl Protocol for Native {
 }
 
 impl Native {
-    fn another(&self, cluster: &mut Cluster) -> Self {
+    fn connect_another(&self, cluster: &mut Cluster) -> Self {
         Self { connection: cluster.connect_native(self.member), ..*self }
     }
 
     fn next_result(&self, cluster: &mut Cluster) -> ClientOutput {
-        cluster.wait(|cluster| cluster.native(self.connection).results.pop_front())
+        cluster.run_until(|cluster| cluster.native(self.connection).results.pop_front())
     }
 
     fn call(&self, cluster: &mut Cluster, mode: ExecutionMode, operation: Operation<'_>) -> Revision {
@@ -112,8 +112,8 @@ impl Native {
         self.call(cluster, WRITE, Operation::Put(put))
     }
 
-    fn event(&self, cluster: &mut Cluster) -> Time {
-        let watcher = self.another(cluster);
+    fn perform_watch_event(&self, cluster: &mut Cluster) -> Time {
+        let watcher = self.connect_another(cluster);
         let from = self.put(cluster, b"key").next();
         let payload = Watch::new(Keys::One(b"key")).to_bytes();
         cluster.step_native(watcher.connection, ClientInput::Watch { watch: WatchId(1), payload, from });
@@ -126,9 +126,9 @@ impl Native {
         start
     }
 
-    fn handover(&self, cluster: &mut Cluster) -> Time {
+    fn perform_handover(&self, cluster: &mut Cluster) -> Time {
         let name = format!("lock{}", cluster.next_id());
-        let waiter = self.another(cluster);
+        let waiter = self.connect_another(cluster);
         let key = format!("{name}/{}", self.lease);
         self.put(cluster, key.as_bytes());
         let acquire_deadline = cluster.now() + PAUSE.times(100);

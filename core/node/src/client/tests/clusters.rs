@@ -30,18 +30,25 @@ fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
     harness.submit(1, Access::Read, Nanos::secs(30));
     let mut seen_bytes = 0;
     loop {
-        let new_output = harness.script[seen_bytes..].to_string();
-        seen_bytes = harness.script.len();
+        let new_output = harness.transcript[seen_bytes..].to_string();
+        seen_bytes = harness.transcript.len();
         for line in new_output.lines() {
             let connect_to = line.strip_prefix("  connect e").map(|endpoint| endpoint.parse::<usize>().unwrap());
             if let Some(endpoint) = connect_to {
                 match endpoints[endpoint].1 {
-                    Down => _ = harness.down(endpoint),
-                    Silent => _ = harness.connect(endpoint),
-                    NotBootstrapped => _ = harness.connect(endpoint).respond_with_members(endpoint, 0, None, vec![]),
+                    Down => _ = harness.disconnect(endpoint),
+                    Silent => _ = harness.connect_without_handshake(endpoint),
+                    NotBootstrapped => {
+                        _ = harness.connect_without_handshake(endpoint).respond_with_members(endpoint, 0, None, vec![])
+                    }
                     Member(node, cluster, prefix) => {
                         let members = (0..cluster.members).map(|node| (node, format!("{prefix}{node}"))).collect();
-                        harness.connect(endpoint).respond_with_members(endpoint, node, Some(cluster), members);
+                        harness.connect_without_handshake(endpoint).respond_with_members(
+                            endpoint,
+                            node,
+                            Some(cluster),
+                            members,
+                        );
                     }
                 }
             }
@@ -53,8 +60,8 @@ fn chosen_cluster(endpoints: &[(&str, Endpoint)]) -> Result<u128, String> {
             let Member(_, cluster, _) = endpoints[endpoint.0].1 else { panic!("{request:?} is sent to nobody") };
             return Ok(cluster.id.0);
         }
-        if harness.script.len() == seen_bytes {
-            harness.wake();
+        if harness.transcript.len() == seen_bytes {
+            harness.advance_to_next_action();
         }
     }
 }
@@ -164,18 +171,18 @@ fn error_names_the_cluster_of_each_endpoint() {
 #[test]
 fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     let mut harness = Harness::without_cluster(addresses(2), options());
-    harness.read(1).connect(0);
+    harness.read(1).connect_without_handshake(0);
     let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
     harness.receive(0, "o1 read", response);
     let node = NodeId(0);
     let cluster = Some(OWN_CLUSTER);
     let members = Default::default();
     harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members, offer: None });
-    harness.respond_with_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
+    harness.respond_with_members(0, 0, Some(FOREIGN_CLUSTER), to_owned_members(&[(0, "a0"), (1, "trap")]));
     harness
-        .connect(1)
-        .respond_with_members(1, 1, Some(OWN_CLUSTER), owned(&[(0, "a0"), (1, "a1"), (2, "a2")]))
-        .respond_to_read(1, 1);
+        .connect_without_handshake(1)
+        .respond_with_members(1, 1, Some(OWN_CLUSTER), to_owned_members(&[(0, "a0"), (1, "a1"), (2, "a2")]))
+        .reply_read(1, 1);
     harness.check(expect![[r#"
         > submit o1 Read
           connect e0
@@ -199,31 +206,35 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
           o1 done at 9: v
     "#]]);
     // The client remembers that a0 belongs to another cluster, and reports this fact when its own cluster is down.
-    harness.down(1).read(2).advance_time(Nanos::secs(10));
-    assert!(harness.script.contains("in time; a0 belongs to cluster"), "{}", harness.script);
+    harness.disconnect(1).read(2).advance_time(Nanos::secs(10));
+    assert!(harness.transcript.contains("in time; a0 belongs to cluster"), "{}", harness.transcript);
 }
 
 #[test]
 fn a_client_stays_with_its_cluster_when_another_one_responds_at_a_members_address() {
     let mut harness = Harness::new(2);
-    harness.read(0).up(0).respond_to_read(0, 0);
+    harness.read(0).connect(0).reply_read(0, 0);
     // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
-    harness.down(0);
-    harness.script.clear();
+    harness.disconnect(0);
+    harness.transcript.clear();
     harness.submit(1, Access::Read, Nanos::millis(300));
-    harness.await_connect(1).down(1).await_connect(0).connect(0).respond_with_members(
+    harness.await_connect(1).disconnect(1).await_connect(0).connect_without_handshake(0).respond_with_members(
         0,
         0,
         Some(FOREIGN_CLUSTER),
-        owned(&[(0, "a0")]),
+        to_owned_members(&[(0, "a0")]),
     );
     harness.advance_time(Nanos::millis(300));
     let reason = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
-    assert!(harness.script.contains(reason), "{}", harness.script);
-    assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);
+    assert!(harness.transcript.contains(reason), "{}", harness.transcript);
+    assert!(
+        harness.transcript.contains("(OtherCluster {") && !harness.transcript.contains("e0 <- read"),
+        "{}",
+        harness.transcript
+    );
     // n0 returns, and the client finds it at its old address.
-    harness.script.clear();
-    harness.read(2).await_connect(1).down(1).await_and_accept(0).respond_to_read(0, 2);
+    harness.transcript.clear();
+    harness.read(2).await_connect(1).disconnect(1).await_and_accept(0).reply_read(0, 2);
     harness.check(expect![[r#"
         > submit o2 Read
           connect e1
@@ -243,7 +254,7 @@ fn client_keeps_the_first_cluster_that_is_passed_to_join() {
     let mut harness = Harness::without_cluster(addresses(1), options());
     harness.client.join(OWN_CLUSTER.id);
     harness.client.join(FOREIGN_CLUSTER.id);
-    harness.read(1).connect(0).respond_with_members(0, 0, Some(FOREIGN_CLUSTER), vec![]);
+    harness.read(1).connect_without_handshake(0).respond_with_members(0, 0, Some(FOREIGN_CLUSTER), vec![]);
     assert_eq!(harness.client.cluster(), Some(OWN_CLUSTER.id));
-    assert!(harness.sent.iter().all(|(_, request)| is_members_request(request)), "{}", harness.script);
+    assert!(harness.sent.iter().all(|(_, request)| is_members_request(request)), "{}", harness.transcript);
 }

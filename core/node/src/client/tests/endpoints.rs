@@ -10,9 +10,21 @@ use expect_test::expect;
 fn redirect_moves_all_operations_to_the_leader() {
     let mut harness = Harness::new(3);
     // The client learns that n2 is at e1. Later e2 redirects the client to n2.
-    harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).respond_to_read(1, 1).down(1).read(2).read(3).wake().up(2);
-    harness.script.clear();
-    harness.reject_read(2, 2, leader_is(2)).up(1).read(4).reject_read(2, 3, leader_is(2));
+    harness
+        .read(1)
+        .connect(0)
+        .disconnect(0)
+        .advance_to_next_action()
+        .advance_to_next_action()
+        .connect_as(1, 2)
+        .reply_read(1, 1)
+        .disconnect(1)
+        .read(2)
+        .read(3)
+        .advance_to_next_action()
+        .connect(2);
+    harness.transcript.clear();
+    harness.reject_read(2, 2, leader_is(2)).connect(1).read(4).reject_read(2, 3, leader_is(2));
     harness.check(expect![[r#"
         > e2 says refused: not the leader; n2 leads
           (Moved { to: EndpointId(1), redirected: true })
@@ -39,21 +51,21 @@ fn rejections_until_leader(responses: &[Option<Rejection>], leader: usize) -> us
     let mut connects = 1;
     let mut rejections = 0;
     while harness.client.outstanding() > 0 && connects < 100 {
-        let lines: Vec<String> = harness.script.lines().map(String::from).collect();
-        harness.script.clear();
+        let lines: Vec<String> = harness.transcript.lines().map(String::from).collect();
+        harness.transcript.clear();
         for line in lines {
             if let Some(endpoint) = line.strip_prefix("  connect e") {
                 connects += 1;
-                harness.connect(endpoint.parse().unwrap());
+                harness.connect_without_handshake(endpoint.parse().unwrap());
             } else if let Some((endpoint, request)) = line.trim().split_once(" <- ") {
                 let endpoint: usize = endpoint[1..].parse().unwrap();
                 match (&responses[endpoint], request) {
                     (None, _) => {}
                     (Some(_), text) if text.starts_with("members") => {
-                        harness.members(endpoint, &[]);
+                        harness.reply_members(endpoint, &[]);
                     }
                     _ if endpoint == leader => {
-                        harness.respond_to_read(endpoint, 1);
+                        harness.reply_read(endpoint, 1);
                     }
                     (Some(rejection), _) => {
                         rejections += 1;
@@ -62,9 +74,11 @@ fn rejections_until_leader(responses: &[Option<Rejection>], leader: usize) -> us
                 }
             }
         }
-        if !harness.script.contains("connect e") && !harness.script.contains(" <- ") && harness.client.outstanding() > 0
+        if !harness.transcript.contains("connect e")
+            && !harness.transcript.contains(" <- ")
+            && harness.client.outstanding() > 0
         {
-            harness.wake();
+            harness.advance_to_next_action();
         }
     }
     assert_eq!(harness.client.outstanding(), 0, "the leader is never found in {connects} connection attempts");
@@ -90,10 +104,10 @@ fn leader_is_found_despite_wrong_redirects() {
 fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.reject_write(0, 1, leader_is(1)).up(1).reject_write(1, 1, leader_is(0)).up(0);
-    assert_eq!(harness.script.matches("<- write").count(), 1, "{}", harness.script);
-    harness.wake();
-    assert_eq!(harness.script.matches("<- write").count(), 2, "{}", harness.script);
+    harness.reject_write(0, 1, leader_is(1)).connect(1).reject_write(1, 1, leader_is(0)).connect(0);
+    assert_eq!(harness.transcript.matches("<- write").count(), 1, "{}", harness.transcript);
+    harness.advance_to_next_action();
+    assert_eq!(harness.transcript.matches("<- write").count(), 2, "{}", harness.transcript);
 }
 
 /// Most elections are short, so the first retries are frequent. During a long election, frequent retries would overload
@@ -101,14 +115,14 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
 #[test]
 fn without_a_leader_attempts_back_off() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
-    let attempts = |harness: &Harness| harness.script.matches("<- read").count();
+    harness.submit(1, Access::Read, Nanos::secs(3600)).connect(0);
+    let attempts = |harness: &Harness| harness.transcript.matches("<- read").count();
     let mut measure_wait = || {
         let before = attempts(&harness);
         let rejected_at = harness.now;
         harness.reject_read(0, 1, NO_LEADER);
         while attempts(&harness) == before {
-            harness.wake();
+            harness.advance_to_next_action();
         }
         harness.now.since(rejected_at)
     };
@@ -118,25 +132,25 @@ fn without_a_leader_attempts_back_off() {
     assert!(waits[21] >= Nanos(backoff_max.0 / 2), "{waits:?}");
     // The first redirect is followed at once, no matter how long the cluster had no leader.
     let before = attempts(&harness);
-    harness.reject_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
+    harness.reject_read(0, 1, leader_is(1)).reply_members(0, &[(0, "x0"), (1, "x1")]);
     while attempts(&harness) == before {
-        harness.wake();
+        harness.advance_to_next_action();
     }
     let before = attempts(&harness);
-    harness.reject_read(0, 1, leader_is(1)).up(2);
-    assert_eq!(attempts(&harness), before + 1, "{}", harness.script);
+    harness.reject_read(0, 1, leader_is(1)).connect(2);
+    assert_eq!(attempts(&harness), before + 1, "{}", harness.transcript);
 }
 
 #[test]
 fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
     let mut harness = Harness::new(1);
     let members = [(0, "a0"), (1, "far1"), (2, "far2")];
-    harness.write(1).report_members(&members).up(0);
+    harness.write(1).set_reported_members(&members).connect(0);
     let tag = harness.last_tag(0, |request| {
         if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None }
     });
-    harness.reject(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
-    harness.written(2, 1, 1).read(2).down(2).wake();
+    harness.reject(0, RequestKey::Tag(tag), leader_is(2)).connect(2).reply_registered(2, 1);
+    harness.reply_written(2, 1, 1).read(2).disconnect(2).advance_to_next_action();
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -167,13 +181,20 @@ fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
 #[test]
 fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
     let mut harness = Harness::new(1);
-    harness.read(1).connect(0);
-    harness.script.clear();
+    harness.read(1).connect_without_handshake(0);
+    harness.transcript.clear();
     let long_address = "x".repeat(262);
-    harness.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long_address), (5, "\u{1b}[2J"), (6, "a0")]);
-    harness.members(0, &[(1, "elsewhere")]);
+    harness
+        .reply_members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long_address), (5, "\u{1b}[2J"), (6, "a0")]);
+    harness.reply_members(0, &[(1, "elsewhere")]);
     // The client tries the reported address of n1, and then returns to e0. Now e0 reports a new address for n1.
-    harness.down(0).wake().down(1).report_members(&[(1, "moved1")]).await_and_accept(0).down(0);
+    harness
+        .disconnect(0)
+        .advance_to_next_action()
+        .disconnect(1)
+        .set_reported_members(&[(1, "moved1")])
+        .await_and_accept(0)
+        .disconnect(0);
     harness.check(expect![[r#"
         > e0 says n0 of cluster 1 of 3
           (Identified { endpoint: EndpointId(0), node: n0 })
@@ -201,18 +222,18 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
         > e0 is down
           (Moved { to: EndpointId(1), redirected: false })
     "#]]);
-    harness.script.clear();
+    harness.transcript.clear();
     harness.reported_members = (0..40).map(|node| (node, format!("b{node}"))).collect();
     harness.await_and_accept(1);
-    let counts = [" is at ", "BadAddress"].map(|pattern| harness.script.matches(pattern).count());
-    assert_eq!(counts, [16, 24], "{}", harness.script);
+    let counts = [" is at ", "BadAddress"].map(|pattern| harness.transcript.matches(pattern).count());
+    assert_eq!(counts, [16, 24], "{}", harness.transcript);
 }
 
 #[test]
 fn an_announced_address_is_used_when_the_connection_breaks() {
     let mut harness = Harness::new(1);
-    harness.read(1).up(0);
-    harness.script.clear();
+    harness.read(1).connect(0);
+    harness.transcript.clear();
     let members = [(NodeId(0), "a0".into()), (NodeId(3), "new3".into())].into();
     let response = ClientResponse::Members {
         tag: ANNOUNCEMENT,
@@ -221,7 +242,7 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
         members,
         offer: None,
     };
-    harness.receive(0, "n3 is a member", response).down(0).wake();
+    harness.receive(0, "n3 is a member", response).disconnect(0).advance_to_next_action();
     harness.check(expect![[r#"
         > e0 says n3 is a member
           e1 is at new3
@@ -235,14 +256,14 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
 #[test]
 fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     let mut harness = Harness::new(2);
-    harness.submit(1, Access::Read, Nanos::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).set_reported_members(&[(0, "x0"), (1, "x1")]).connect(0);
     // The leader n1 is reachable at e1, not at its reported address.
     harness.reject_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(3));
-    harness.down(3).await_and_accept(1).respond_to_read(1, 1);
-    harness.script.clear();
+    harness.disconnect(3).await_and_accept(1).reply_read(1, 1);
+    harness.transcript.clear();
     // From now on n1's endpoint is known, and the ring skips the reported address.
-    harness.read(2).reject_read(1, 2, NO_LEADER).await_and_accept(0).wake();
+    harness.read(2).reject_read(1, 2, NO_LEADER).await_and_accept(0).advance_to_next_action();
     harness.reject_read(0, 2, NO_LEADER).await_and_accept(1);
     harness.check(expect![[r#"
         > submit o2 Read
@@ -268,17 +289,17 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
 #[test]
 fn the_client_asks_again_if_the_leaders_address_is_unknown() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).connect(0);
     assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
     harness.reject_read(0, 1, leader_is(1)).reject_read(0, 1, leader_is(1));
     assert_eq!(harness.members_request_count(0), 2, "not asked again while the answer may be in transit");
     let mut rejections = 0;
     while harness.members_request_count(0) == 2 && rejections < 99 {
-        harness.wake().reject_read(0, 1, leader_is(1));
+        harness.advance_to_next_action().reject_read(0, 1, leader_is(1));
         rejections += 1;
     }
     assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
-    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().reject_read(0, 1, leader_is(1));
+    harness.reply_members(0, &[(0, "x0"), (1, "x1")]).advance_to_next_action().reject_read(0, 1, leader_is(1));
     assert_eq!(harness.client.links.current(), EndpointId(2));
     assert_eq!(harness.members_request_count(0), 3, "the address is known now");
 }
@@ -288,16 +309,16 @@ fn the_client_asks_again_if_the_leaders_address_is_unknown() {
 #[test]
 fn members_request_without_a_response_is_repeated_while_no_leader_is_known() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Read, Nanos::secs(3600)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(3600)).connect(0);
     let nobody_leads = Rejection::NotLeader { leader: None };
     harness.reject_read(0, 1, leader_is(1));
     let mut rejections = 0;
     while harness.members_request_count(0) == 2 && rejections < 99 {
-        harness.wake().reject_read(0, 1, nobody_leads.clone());
+        harness.advance_to_next_action().reject_read(0, 1, nobody_leads.clone());
         rejections += 1;
     }
     assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
-    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().reject_read(0, 1, nobody_leads);
+    harness.reply_members(0, &[(0, "x0"), (1, "x1")]).advance_to_next_action().reject_read(0, 1, nobody_leads);
     assert_ne!(harness.client.links.current(), EndpointId(0));
 }
 
@@ -314,9 +335,9 @@ fn overloaded_leader_is_retried_before_other_endpoints() {
     let mut harness = Harness::new(2);
     harness.start_session();
     for _ in 0..3 {
-        harness.reject_write(0, 1, Rejection::OVERLOADED).wake();
+        harness.reject_write(0, 1, Rejection::OVERLOADED).advance_to_next_action();
     }
-    assert_eq!((harness.client.links.current(), harness.script.matches("<- write").count()), (EndpointId(0), 3));
+    assert_eq!((harness.client.links.current(), harness.transcript.matches("<- write").count()), (EndpointId(0), 3));
     harness.reject_write(0, 1, Rejection::OVERLOADED);
     assert_eq!(harness.client.links.current(), EndpointId(1));
 }
@@ -325,7 +346,7 @@ fn overloaded_leader_is_retried_before_other_endpoints() {
 fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
     let mut harness = Harness::new(3);
     harness.submit(1, Access::Write, Nanos::millis(20)).submit(2, Access::Read, Nanos::millis(20));
-    harness.down(0).wake().down(1).advance_time(Nanos::millis(20));
+    harness.disconnect(0).advance_to_next_action().disconnect(1).advance_time(Nanos::millis(20));
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -348,17 +369,17 @@ fn hanging_connection_attempts_time_out_and_back_off() {
     let mut harness = Harness::new(3);
     harness.submit(1, Access::Read, Nanos::secs(3600));
     for _ in 0..200 {
-        harness.wake();
+        harness.advance_to_next_action();
     }
-    let disconnects = harness.script.matches("  disconnect").count();
-    assert_eq!((harness.script.matches("  connect").count(), disconnects), (101, 100));
+    let disconnects = harness.transcript.matches("  disconnect").count();
+    assert_eq!((harness.transcript.matches("  connect").count(), disconnects), (101, 100));
     assert!(harness.now > Time::ZERO + Nanos::secs(100) + Nanos::millis(250 * 90), "too fast: {}", harness.now);
 }
 
 #[test]
 fn attempt_timeout_grows_for_a_slow_node() {
     let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
-    harness.submit(1, Access::Read, Nanos::secs(10)).up(0);
+    harness.submit(1, Access::Read, Nanos::secs(10)).connect(0);
     // The node's responses to reads take 700 ms, and responses in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
     // The client's next deadline is for sending `Inquire`. That happens after half of the timeout, so the timeout is
@@ -367,17 +388,17 @@ fn attempt_timeout_grows_for_a_slow_node() {
     while harness.client.outstanding() > 0 {
         let sent_at = harness.now;
         let attempt_timeout = timeout(&harness);
-        assert_eq!(harness.script.matches(": p1\n").count(), timeouts.len() + 1);
+        assert_eq!(harness.transcript.matches(": p1\n").count(), timeouts.len() + 1);
         timeouts.push(attempt_timeout);
         if attempt_timeout > Nanos::millis(700) {
             harness.now = sent_at + Nanos::millis(700);
-            harness.respond_to_read(0, 1);
+            harness.reply_read(0, 1);
         } else {
             // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
-            while harness.script.matches(": p1\n").count() == timeouts.len() {
-                harness.wake();
-                if harness.script.ends_with("  connect e0\n") {
-                    harness.up(0);
+            while harness.transcript.matches(": p1\n").count() == timeouts.len() {
+                harness.advance_to_next_action();
+                if harness.transcript.ends_with("  connect e0\n") {
+                    harness.connect(0);
                 }
             }
         }
@@ -386,15 +407,15 @@ fn attempt_timeout_grows_for_a_slow_node() {
     // The timeout is now twice the latency of this response.
     harness.read(2);
     assert_eq!(timeout(&harness), Nanos::millis(1400));
-    harness.respond_to_read(0, 2).read(3);
+    harness.reply_read(0, 2).read(3);
     assert_eq!(timeout(&harness), Nanos::millis(700));
 }
 
 #[test]
 fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() {
     let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Nanos::millis(100), ..options() });
-    harness.read(0).up(0).respond_to_read(0, 0);
-    harness.script.clear();
+    harness.read(0).connect(0).reply_read(0, 0);
+    harness.transcript.clear();
     for operation in 1..=3 {
         harness.submit(operation, Access::Read, Nanos::millis(40)).advance_time(Nanos::millis(40));
     }
@@ -424,11 +445,11 @@ fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_res
     let reported = EndpointId(1);
     for is_connected in [false, true] {
         let mut links = Links::new(addresses(2), current, Nanos::secs(1), Time::ZERO);
-        links.confirm(reported, Tag(1), NodeId(0));
+        links.confirm_handshake(reported, Tag(1), NodeId(0));
         if !is_connected {
             links.record_disconnect(reported);
         }
-        links.learn(NodeId(2), "a1");
+        links.learn_address(NodeId(2), "a1");
         links.redirect(NodeId(2));
         // The open connection leads to n0, so only a new one helps.
         let expected = if is_connected { (current, Some(reported)) } else { (reported, None) };

@@ -25,7 +25,7 @@ struct Connection {
 /// A request that may still be executed: a leader has accepted it, or it is in transit on a broken connection.
 struct PendingRequest {
     /// For an accepted request, the time of its execution. For a request in transit, the time of its arrival.
-    at: Time,
+    due_at: Time,
     endpoint: usize,
     connection_id: u64,
     request: ClientRequest,
@@ -107,13 +107,13 @@ impl World {
         while self.now < END {
             self.now = self.now + Nanos::millis(1);
             self.submit();
-            self.connect();
+            self.resolve_pending_connects();
             for endpoint in 0..self.node_at_endpoint.len() {
                 self.deliver(endpoint);
             }
             self.execute();
             if self.one_in(200) {
-                self.depose();
+                self.depose_leader();
             }
             if self.one_in(150) {
                 self.sessions.pop_first();
@@ -186,7 +186,7 @@ impl World {
         });
     }
 
-    fn connect(&mut self) {
+    fn resolve_pending_connects(&mut self) {
         for endpoint in core::mem::take(&mut self.connecting) {
             if self.one_in(4) {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
@@ -214,7 +214,12 @@ impl World {
         for request in connection.requests {
             if self.one_in(2) {
                 let at = self.now + Nanos::millis(random_below(&mut self.rng, 400));
-                self.in_transit.push(PendingRequest { at, endpoint, connection_id: connection.connection_id, request });
+                self.in_transit.push(PendingRequest {
+                    due_at: at,
+                    endpoint,
+                    connection_id: connection.connection_id,
+                    request,
+                });
             }
         }
     }
@@ -289,13 +294,13 @@ impl World {
             self.respond(endpoint, connection_id, ClientResponse::Rejected { request: request.key(), rejection });
         } else if !self.one_in(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
-            self.log.push(PendingRequest { at: self.now + Nanos::millis(delay), endpoint, connection_id, request });
+            self.log.push(PendingRequest { due_at: self.now + Nanos::millis(delay), endpoint, connection_id, request });
         }
     }
 
     /// Deposes the leader and elects a random node. A request that the old leader accepted might still be executed,
     /// even if the old leader rejects it with `Deposed`.
-    fn depose(&mut self) {
+    fn depose_leader(&mut self) {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
             if self.one_in(2) {
@@ -304,7 +309,7 @@ impl World {
                 self.respond(pending.endpoint, pending.connection_id, ClientResponse::Rejected { request, rejection });
             }
             if self.one_in(2) {
-                pending.at = pending.at + Nanos::millis(random_below(&mut self.rng, 100));
+                pending.due_at = pending.due_at + Nanos::millis(random_below(&mut self.rng, 100));
                 self.log.push(pending);
             }
         }
@@ -312,13 +317,13 @@ impl World {
 
     fn execute(&mut self) {
         let now = self.now;
-        for pending in self.in_transit.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
+        for pending in self.in_transit.extract_if(.., |pending| pending.due_at <= now).collect::<Vec<_>>() {
             let bypasses_log = matches!(pending.request.body, Body::Members | Body::Inquire { .. });
             if self.node_at_endpoint[pending.endpoint] == self.leader && !bypasses_log {
                 self.log.push(pending);
             }
         }
-        for pending in self.log.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
+        for pending in self.log.extract_if(.., |pending| pending.due_at <= now).collect::<Vec<_>>() {
             let response = self.apply(&pending.request);
             self.respond(pending.endpoint, pending.connection_id, response);
         }
@@ -383,7 +388,7 @@ fn check_outcome(world: &World, number: usize) -> &'static str {
             assert_eq!(executions, 1, "operation {number} is done, but was not executed");
             "done"
         }
-        (Access::Write, Outcome::NotDone { why: reason }) => {
+        (Access::Write, Outcome::NotDone { reason }) => {
             assert_eq!(executions, 0, "operation {number} was executed but reported not done: {reason}");
             "not done"
         }

@@ -31,7 +31,7 @@ const OWN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(1), members: 3, quo
 struct Harness {
     client: Client,
     now: Time,
-    script: String,
+    transcript: String,
     sent: Vec<(EndpointId, ClientRequest)>,
     /// The list of addresses that a member reports on a new connection.
     reported_members: Vec<(u8, String)>,
@@ -73,21 +73,21 @@ impl Harness {
         };
         let seed = (0..100).find(starts_at_0).expect("one of the first 100 seeds starts at e0");
         let client = Client::new(addresses, options, seed, Time::ZERO);
-        Harness { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), reported_members: Vec::new() }
+        Harness { client, now: Time::ZERO, transcript: String::new(), sent: Vec::new(), reported_members: Vec::new() }
     }
 
     fn step(&mut self, label: &str, input: ClientInput) -> &mut Self {
         let mut out = Vec::new();
         self.client.step(self.now, input, &mut out);
-        self.script.push_str(&format!("> {label}\n"));
+        self.transcript.push_str(&format!("> {label}\n"));
         for output in out {
-            self.script.push_str(&format!("  {}\n", script_line(&output)));
+            self.transcript.push_str(&format!("  {}\n", transcript_line(&output)));
             if let ClientOutput::Send { endpoint, request } = output {
                 self.sent.push((endpoint, request));
             }
         }
         let overdue = self.client.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(overdue, None, "an overdue deadline makes the driver busy-loop. The script: {}", self.script);
+        assert_eq!(overdue, None, "an overdue deadline makes the driver busy-loop. The script: {}", self.transcript);
         self
     }
 
@@ -133,26 +133,26 @@ impl Harness {
     }
 
     /// Reports that a connection is up. Nothing is received on it yet.
-    fn connect(&mut self, endpoint: usize) -> &mut Self {
+    fn connect_without_handshake(&mut self, endpoint: usize) -> &mut Self {
         self.step(&format!("e{endpoint} is up"), ClientInput::Connected { endpoint: EndpointId(endpoint) })
     }
 
     /// Reports that a connection is up, and lets the member identify itself. The member's id equals the endpoint's
     /// number. If this handshake goes as usual, the script shows it as one line.
-    fn up(&mut self, endpoint: usize) -> &mut Self {
-        self.up_as(endpoint, endpoint as u8)
+    fn connect(&mut self, endpoint: usize) -> &mut Self {
+        self.connect_as(endpoint, endpoint as u8)
     }
 
-    fn up_as(&mut self, endpoint: usize, node: u8) -> &mut Self {
+    fn connect_as(&mut self, endpoint: usize, node: u8) -> &mut Self {
         let is_connecting = matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. });
-        let start = self.script.len();
-        self.connect(endpoint);
+        let start = self.transcript.len();
+        self.connect_without_handshake(endpoint);
         if is_connecting {
             let members = self.reported_members.clone();
             self.respond_with_members(endpoint, node, Some(OWN_CLUSTER), members);
-            let handshake = self.script.split_off(start);
+            let handshake = self.transcript.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
-            self.script += &match handshake.split_once(&identified) {
+            self.transcript += &match handshake.split_once(&identified) {
                 Some((usual_lines, rest)) if usual_lines.lines().count() == 3 => {
                     format!("> e{endpoint} is up as n{node}\n{rest}")
                 }
@@ -163,12 +163,12 @@ impl Harness {
     }
 
     /// Sets the addresses that members report on new connections from now on.
-    fn report_members(&mut self, members: &[(u8, &str)]) -> &mut Self {
-        self.reported_members = owned(members);
+    fn set_reported_members(&mut self, members: &[(u8, &str)]) -> &mut Self {
+        self.reported_members = to_owned_members(members);
         self
     }
 
-    fn down(&mut self, endpoint: usize) -> &mut Self {
+    fn disconnect(&mut self, endpoint: usize) -> &mut Self {
         self.step(&format!("e{endpoint} is down"), ClientInput::Disconnected { endpoint: EndpointId(endpoint) })
     }
 
@@ -198,8 +198,8 @@ impl Harness {
     }
 
     /// Responds to the last request for the members' addresses. The responder's id equals the endpoint's number.
-    fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
-        self.respond_with_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
+    fn reply_members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
+        self.respond_with_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), to_owned_members(members))
     }
 
     /// A member reports its id, its cluster and the members' addresses.
@@ -223,13 +223,13 @@ impl Harness {
         self.receive(endpoint, &format!("n{node} of {cluster_label}"), response)
     }
 
-    fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
+    fn reply_registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
         let tag = self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Register | Body::RequestOffer, .. } => Some(*tag),
             _ => None,
         });
-        let response = ClientResponse::Registered { tag, session: id(session), ttl: TTL };
-        self.receive(endpoint, &format!("registered {}", id(session)), response)
+        let response = ClientResponse::Registered { tag, session: session_id(session), ttl: TTL };
+        self.receive(endpoint, &format!("registered {}", session_id(session)), response)
     }
 
     fn session_request_tag(&self, endpoint: usize) -> u64 {
@@ -242,20 +242,20 @@ impl Harness {
     }
 
     /// Responds to the last session request with `Done`.
-    fn done(&mut self, endpoint: usize) -> &mut Self {
+    fn reply_done(&mut self, endpoint: usize) -> &mut Self {
         let tag = self.session_request_tag(endpoint);
         self.receive(endpoint, "done", ClientResponse::Done { tag })
     }
 
-    fn written(&mut self, endpoint: usize, session: u64, sequence: u64) -> &mut Self {
-        let session = id(session);
+    fn reply_written(&mut self, endpoint: usize, session: u64, sequence: u64) -> &mut Self {
+        let session = session_id(session);
         let revision = Revision(sequence);
         let payload = Bytes::from_static(b"OK");
         let response = ClientResponse::Written { session, sequence: Sequence(sequence), revision, payload };
         self.receive(endpoint, &format!("written {session} #{sequence}"), response)
     }
 
-    fn respond_to_read(&mut self, endpoint: usize, operation: u64) -> &mut Self {
+    fn reply_read(&mut self, endpoint: usize, operation: u64) -> &mut Self {
         let tag = self.read_tag(endpoint, operation);
         let response = ClientResponse::Read { tag, revision: Revision(9), payload: Bytes::from_static(b"v") };
         self.receive(endpoint, &format!("o{operation} read"), response)
@@ -268,7 +268,7 @@ impl Harness {
 
     /// Rejects the write with this sequence number in session 1/0.
     fn reject_write(&mut self, endpoint: usize, sequence: u64, rejection: Rejection) -> &mut Self {
-        self.reject(endpoint, RequestKey::Write(id(1), Sequence(sequence)), rejection)
+        self.reject(endpoint, RequestKey::Write(session_id(1), Sequence(sequence)), rejection)
     }
 
     fn reject_read(&mut self, endpoint: usize, operation: u64, rejection: Rejection) -> &mut Self {
@@ -277,7 +277,7 @@ impl Harness {
     }
 
     /// Responds to the last inquiry, in which the client asked whether a request is still pending.
-    fn progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
+    fn reply_progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
         let inquiries = self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_inquiry(request));
         let request = inquiries.map(|(_, inquiry)| inquiry.key()).next_back().expect("an inquiry was sent there");
         let label = if is_pending { "pending" } else { "not pending" };
@@ -285,22 +285,22 @@ impl Harness {
     }
 
     /// Advances time to the next deadline.
-    fn tick(&mut self) -> &mut Self {
+    fn advance_to_deadline(&mut self) -> &mut Self {
         self.now = self.client.deadline().expect("the client has a deadline");
         self.step("wake", ClientInput::Wake)
     }
 
     /// Advances time from deadline to deadline, as long as the client sends only inquiries. The script omits the steps
     /// that send only inquiries.
-    fn wake(&mut self) -> &mut Self {
+    fn advance_to_next_action(&mut self) -> &mut Self {
         loop {
-            let before = self.script.len();
-            self.tick();
-            let mut outputs = self.script[before..].lines().skip(1).peekable();
+            let before = self.transcript.len();
+            self.advance_to_deadline();
+            let mut outputs = self.transcript[before..].lines().skip(1).peekable();
             if outputs.peek().is_none() || !outputs.all(|line| line.contains("<- inquire")) {
                 return self;
             }
-            self.script.truncate(before);
+            self.transcript.truncate(before);
         }
     }
 
@@ -311,14 +311,14 @@ impl Harness {
 
     /// Waits until the client connects to an endpoint, and accepts the connection.
     fn await_and_accept(&mut self, endpoint: usize) -> &mut Self {
-        self.await_connect(endpoint).up(endpoint)
+        self.await_connect(endpoint).connect(endpoint)
     }
 
     /// Waits until the client connects to an endpoint.
     fn await_connect(&mut self, endpoint: usize) -> &mut Self {
         while !matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. }) {
-            assert!(self.script.len() < 10_000, "the client never connects to e{endpoint}: {}", self.script);
-            self.wake();
+            assert!(self.transcript.len() < 10_000, "the client never connects to e{endpoint}: {}", self.transcript);
+            self.advance_to_next_action();
         }
         self
     }
@@ -330,14 +330,14 @@ impl Harness {
 
     /// Connects to n0 at e0, opens session 1/0, and sends o0 as its first write. The script omits these steps.
     fn start_session(&mut self) -> &mut Self {
-        self.write(0).up(0).registered(0, 1);
-        assert!(self.script.ends_with("  e0 <- write 1/0 #1 acked 0: p0\n"), "{}", self.script);
-        self.script.clear();
+        self.write(0).connect(0).reply_registered(0, 1);
+        assert!(self.transcript.ends_with("  e0 <- write 1/0 #1 acked 0: p0\n"), "{}", self.transcript);
+        self.transcript.clear();
         self
     }
 
     fn check(&mut self, expect: Expect) {
-        expect.assert_eq(&self.script);
+        expect.assert_eq(&self.transcript);
     }
 }
 
@@ -349,16 +349,16 @@ fn is_inquiry(request: &ClientRequest) -> bool {
     matches!(request, ClientRequest { body: Body::Inquire { .. }, .. })
 }
 
-fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
+fn to_owned_members(members: &[(u8, &str)]) -> Vec<(u8, String)> {
     members.iter().map(|(node, address)| (*node, address.to_string())).collect()
 }
 
 /// The id of a session that was registered by the first request of the batch at `index`.
-fn id(index: u64) -> SessionId {
+fn session_id(index: u64) -> SessionId {
     SessionId { index: Index(index), position: 0 }
 }
 
-fn script_line(output: &ClientOutput) -> String {
+fn transcript_line(output: &ClientOutput) -> String {
     let as_text = |bytes: &Bytes| String::from_utf8_lossy(bytes).to_string();
     match output {
         ClientOutput::Connect { endpoint } => format!("connect {endpoint}"),
@@ -395,13 +395,13 @@ fn script_line(output: &ClientOutput) -> String {
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {
             Outcome::Done { revision, reply } => format!("{operation} done at {revision}: {}", as_text(reply)),
-            Outcome::NotDone { why: reason } => format!("{operation} not done: {reason}"),
-            Outcome::Unknown { why: reason } => format!("{operation} unknown: {reason}"),
+            Outcome::NotDone { reason } => format!("{operation} not done: {reason}"),
+            Outcome::Unknown { reason } => format!("{operation} unknown: {reason}"),
         },
         ClientOutput::Events { watch, next, payload } => {
             format!("w{} events before {next}: {}", watch.0, as_text(payload))
         }
-        ClientOutput::WatchEnded { watch, why: reason } => format!("w{} ended: {reason}", watch.0),
+        ClientOutput::WatchEnded { watch, reason } => format!("w{} ended: {reason}", watch.0),
         ClientOutput::Event(event) => format!("({event:?})"),
         ClientOutput::Closed => "closed".to_string(),
     }

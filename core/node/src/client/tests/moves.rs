@@ -19,7 +19,7 @@ struct Network {
     /// The leader that each member names.
     leaders: BTreeMap<NodeId, NodeId>,
     /// The addresses of another cluster.
-    foreign: BTreeSet<String>,
+    foreign_addresses: BTreeSet<String>,
     addresses: BTreeMap<EndpointId, String>,
     /// The address to which each open connection was made.
     connections: BTreeMap<EndpointId, String>,
@@ -36,7 +36,7 @@ fn run(seed: u64) {
     let mut random = |limit: u8| random_below(&mut rng, limit.into()) as u8;
     let address = |number: u8| format!("host{number}:1");
     let members = (0..MEMBERS).map(|id| (NodeId(id), address(id))).collect();
-    let mut network = Network { members, foreign: [address(MEMBERS)].into(), ..Network::default() };
+    let mut network = Network { members, foreign_addresses: [address(MEMBERS)].into(), ..Network::default() };
     let given: Vec<_> = (0..=random(MEMBERS + 1)).map(address).collect();
     network.addresses = (0..).map(EndpointId).zip(given.clone()).collect();
     let mut options = ClientOptions::default();
@@ -53,7 +53,7 @@ fn run(seed: u64) {
         let old_id = ids[usize::from(random(MEMBERS))];
         let freed_address = network.members.remove(&old_id).expect("it is a member");
         network.close(&freed_address);
-        network.foreign.extend((random(3) == 0).then_some(freed_address));
+        network.foreign_addresses.extend((random(3) == 0).then_some(freed_address));
         let reused_address = Some(address(random(number))).filter(|candidate| !network.listens_at(candidate));
         let new_address = reused_address.filter(|_| random(2) == 0).unwrap_or(address(number));
         network.members.insert(if random(4) == 0 { old_id } else { NodeId(number) }, new_address);
@@ -69,7 +69,7 @@ impl Network {
     }
 
     fn listens_at(&self, address: &str) -> bool {
-        self.member_at(address).is_some() || self.foreign.contains(address)
+        self.member_at(address).is_some() || self.foreign_addresses.contains(address)
     }
 
     fn close(&mut self, address: &str) {
@@ -115,7 +115,7 @@ impl Network {
                 self.inputs.retain(|(other, _)| *other != endpoint);
             }
             ClientOutput::Send { endpoint, request } => self.respond(endpoint, request),
-            ClientOutput::Complete { outcome: Outcome::NotDone { why: reason }, .. } => {
+            ClientOutput::Complete { outcome: Outcome::NotDone { reason }, .. } => {
                 let Self { members, leaders, addresses, .. } = self;
                 panic!("{members:?} follow {leaders:?}; a client with {addresses:?} says: {reason}");
             }

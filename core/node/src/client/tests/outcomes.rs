@@ -10,7 +10,11 @@ fn h15_a_write_rejected_everywhere_is_not_done() {
     let mut harness = Harness::new(1);
     harness.start_session();
     // The deadline comes while the write waits for its third attempt.
-    harness.reject_write(0, 1, NO_LEADER).wake().reject_write(0, 1, Rejection::NotReady).advance_time(Nanos::secs(10));
+    harness
+        .reject_write(0, 1, NO_LEADER)
+        .advance_to_next_action()
+        .reject_write(0, 1, Rejection::NotReady)
+        .advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > wake
@@ -27,7 +31,7 @@ fn h15_a_write_rejected_everywhere_is_not_done() {
 fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
     let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(60), ..options() });
     harness.start_session();
-    harness.wake().written(0, 1, 1);
+    harness.advance_to_next_action().reply_written(0, 1, 1);
     harness.check(expect![[r#"
         > wake
           o0 unknown: it was sent, but no answer came in time
@@ -41,7 +45,13 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
 fn h15_a_rejection_after_a_timeout_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.wake().wake().up(1).wake().reject_write(1, 1, NO_LEADER).advance_time(Nanos::secs(10));
+    harness
+        .advance_to_next_action()
+        .advance_to_next_action()
+        .connect(1)
+        .advance_to_next_action()
+        .reject_write(1, 1, NO_LEADER)
+        .advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
@@ -69,7 +79,13 @@ fn h15_a_late_rejection_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     harness.start_session();
-    harness.advance_time(Nanos::millis(500)).write(1).progress(0, false).advance_time(Nanos::millis(500)).up(1).wake();
+    harness
+        .advance_time(Nanos::millis(500))
+        .write(1)
+        .reply_progress(0, false)
+        .advance_time(Nanos::millis(500))
+        .connect(1)
+        .advance_to_next_action();
     harness.reject_write(0, 1, NO_LEADER).reject_write(1, 1, NO_LEADER).advance_time(Nanos::secs(20));
     harness.check(expect![[r#"
         > 500ms pass
@@ -102,8 +118,13 @@ fn h15_a_late_rejection_of_an_abandoned_attempt_leaves_the_outcome_unknown() {
 fn h15_a_rejection_from_an_earlier_connection_leaves_the_outcome_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.down(0).reject_write(0, 1, NO_LEADER).wake().up(0).reject_write(0, 1, NO_LEADER);
-    harness.wake().reject_write(0, 1, NO_LEADER).advance_time(Nanos::secs(10));
+    harness
+        .disconnect(0)
+        .reject_write(0, 1, NO_LEADER)
+        .advance_to_next_action()
+        .connect(0)
+        .reject_write(0, 1, NO_LEADER);
+    harness.advance_to_next_action().reject_write(0, 1, NO_LEADER).advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 is down
         > e0 says refused: no leader is known
@@ -128,7 +149,14 @@ fn h15_a_write_rejected_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise
     let invalid = || Rejection::Invalid("no such verb".to_string());
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.reject_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().reject_write(0, 2, invalid());
+    harness
+        .reject_write(0, 1, invalid())
+        .write(1)
+        .disconnect(0)
+        .advance_to_next_action()
+        .connect(0)
+        .advance_to_next_action()
+        .reject_write(0, 2, invalid());
     harness.check(expect![[r#"
         > e0 says refused: invalid request: no such verb
           o0 not done: invalid request: no such verb
@@ -150,7 +178,10 @@ fn h15_a_write_rejected_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise
 fn h15_a_write_rejected_by_a_deposed_leader_is_unknown() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.reject_write(0, 1, Rejection::Deposed { leader: None }).wake().reject_write(0, 1, NO_LEADER);
+    harness
+        .reject_write(0, 1, Rejection::Deposed { leader: None })
+        .advance_to_next_action()
+        .reject_write(0, 1, NO_LEADER);
     harness.advance_time(Nanos::secs(10));
     harness.check(expect![[r#"
         > e0 says refused: leader stepped down; outcome unknown
@@ -168,7 +199,7 @@ fn h15_a_write_rejected_by_a_deposed_leader_is_unknown() {
 fn a_late_result_is_accepted_from_any_connection_but_only_once() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.wake().wake().up(1).written(1, 1, 1).written(1, 1, 1);
+    harness.advance_to_next_action().advance_to_next_action().connect(1).reply_written(1, 1, 1).reply_written(1, 1, 1);
     harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
@@ -199,7 +230,7 @@ fn a_pending_write_rejected_as_stale_has_an_unknown_outcome() {
 fn unexpected_responses_are_traced_and_change_nothing() {
     let mut harness = Harness::new(2);
     harness.start_session();
-    harness.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);
+    harness.connect(0).disconnect(1).connect(1).reply_registered(0, 2).reply_written(0, 2, 1).reply_written(0, 1, 2);
     for tag in 1..=5 {
         let revision = Revision(1);
         let payload = Bytes::new();
@@ -207,10 +238,10 @@ fn unexpected_responses_are_traced_and_change_nothing() {
         harness.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
         harness.reject(0, RequestKey::Tag(tag), NO_LEADER);
     }
-    let ignored = harness.script.matches("Ignored").count();
-    assert_eq!((ignored, harness.script.lines().count()), (21, 43), "{}", harness.script);
-    harness.script.clear();
-    harness.written(0, 1, 1);
+    let ignored = harness.transcript.matches("Ignored").count();
+    assert_eq!((ignored, harness.transcript.lines().count()), (21, 43), "{}", harness.transcript);
+    harness.transcript.clear();
+    harness.reply_written(0, 1, 1);
     harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -220,8 +251,13 @@ fn unexpected_responses_are_traced_and_change_nothing() {
 #[test]
 fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
     let mut harness = Harness::new(2);
-    harness.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
-    harness.reject_read(0, 1, NO_LEADER).reject_read(0, 2, Rejection::OVERLOADED).up(1).wake().wake();
+    harness.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).connect(0);
+    harness
+        .reject_read(0, 1, NO_LEADER)
+        .reject_read(0, 2, Rejection::OVERLOADED)
+        .connect(1)
+        .advance_to_next_action()
+        .advance_to_next_action();
     harness.check(expect![[r#"
         > submit o1 participant read
           connect e0
@@ -258,7 +294,7 @@ fn a_write_rejected_by_a_full_store_ends_immediately_as_not_done() {
 #[test]
 fn a_read_of_a_mode_that_is_not_served_is_not_done() {
     let mut harness = Harness::new(1);
-    harness.read_as(1, ReadMode::Participant).up(0);
+    harness.read_as(1, ReadMode::Participant).connect(0);
     harness.reject_read(0, 1, Rejection::NotServed { mode: ReadMode::Participant });
     harness.check(expect![[r#"
         > submit o1 participant read

@@ -8,9 +8,16 @@ const BUSY: Rejection = Rejection::Overloaded { retry_after: Nanos::millis(400) 
 #[test]
 fn write_is_not_retried_while_node_reports_progress() {
     let mut harness = Harness::new(3);
-    harness.start_session().tick().progress(0, true).tick().progress(0, true).tick().progress(0, true);
+    harness
+        .start_session()
+        .advance_to_deadline()
+        .reply_progress(0, true)
+        .advance_to_deadline()
+        .reply_progress(0, true)
+        .advance_to_deadline()
+        .reply_progress(0, true);
     assert!(harness.now > Time::ZERO + options().try_timeout);
-    harness.tick().progress(0, false).tick().check(expect![[r#"
+    harness.advance_to_deadline().reply_progress(0, false).advance_to_deadline().check(expect![[r#"
         > wake
           e0 <- inquire session=1/0 sequence=1
         > e0 says pending
@@ -40,7 +47,7 @@ fn write_is_not_retried_while_connection_is_active() {
             .advance_time(Nanos::millis(700))
             .step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
     }
-    harness.written(0, 1, 1).check(expect![[r#"
+    harness.reply_written(0, 1, 1).check(expect![[r#"
         > 700ms pass
           e0 <- inquire session=1/0 sequence=1
         > bytes arrive
@@ -60,11 +67,11 @@ fn write_is_not_retried_while_connection_is_active() {
 #[test]
 fn write_carries_its_timeout_and_honours_retry_after() {
     let mut harness = Harness::new(3);
-    harness.start_session().reject_write(0, 1, BUSY).tick();
+    harness.start_session().reject_write(0, 1, BUSY).advance_to_deadline();
     let waited = harness.now.since(Time::ZERO);
     assert!((Nanos::millis(400)..Nanos::millis(820)).contains(&waited), "{waited}");
     let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = harness.sent.last() else {
-        panic!("{}", harness.script)
+        panic!("{}", harness.transcript)
     };
     assert_eq!(*timeout + waited, Nanos::secs(10));
 }
@@ -72,7 +79,7 @@ fn write_carries_its_timeout_and_honours_retry_after() {
 #[test]
 fn a_rejected_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
     let mut harness = Harness::new(3);
-    harness.start_session().written(0, 1, 1).submit(1, Access::Write, Nanos::millis(700));
+    harness.start_session().reply_written(0, 1, 1).submit(1, Access::Write, Nanos::millis(700));
     harness.reject_write(0, 2, BUSY).check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -86,7 +93,7 @@ fn a_rejected_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
 #[test]
 fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     let mut harness = Harness::with_options(3, ClientOptions::default());
-    harness.start_session().written(0, 1, 1);
+    harness.start_session().reply_written(0, 1, 1);
     (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Nanos::secs(60)));
     let mut position = 2;
     let mut writes = 0;
@@ -94,7 +101,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     while harness.now < Time::ZERO + Nanos::secs(40) {
         position += 1;
         while harness.sent.len() <= position {
-            harness.tick();
+            harness.advance_to_deadline();
         }
         match harness.sent[position].clone() {
             (EndpointId(0), ClientRequest { body: Body::Write { sequence, .. }, .. }) => {
@@ -103,7 +110,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             }
             (EndpointId(0), ClientRequest { body: Body::KeepAlive { .. }, .. }) => {
                 keep_alives += 1;
-                harness.done(0);
+                harness.reply_done(0);
             }
             other => panic!("{other:?}"),
         }
@@ -112,7 +119,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     // 16 tokens and gains two per second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
-    assert!(!harness.script.contains("GaveUpSession"));
+    assert!(!harness.transcript.contains("GaveUpSession"));
 }
 
 /// The write o0 is rejected, and releases its sequence number. The write o1 is rejected too, but an earlier attempt of
@@ -121,8 +128,13 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
 #[test]
 fn a_rejected_write_releases_its_sequence_number_unless_an_attempt_has_an_unknown_outcome() {
     let mut harness = Harness::new(1);
-    harness.start_session().write(1).write(2).reject_write(0, 2, Rejection::Deposed { leader: None }).tick();
-    harness.reject_write(0, 1, BUSY).reject_write(0, 2, BUSY).written(0, 1, 3).check(expect![[r#"
+    harness
+        .start_session()
+        .write(1)
+        .write(2)
+        .reject_write(0, 2, Rejection::Deposed { leader: None })
+        .advance_to_deadline();
+    harness.reject_write(0, 1, BUSY).reject_write(0, 2, BUSY).reply_written(0, 1, 3).check(expect![[r#"
             > submit o1 Write
               e0 <- write 1/0 #2 acked 0: p1
             > submit o2 Write
@@ -160,9 +172,9 @@ fn lease_refresh_has_priority_over_other_writes() {
     };
     let mut harness = Harness::with_options(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
     refresh(harness.start_session(), 1);
-    harness.written(0, 1, 1).written(0, 1, 2);
+    harness.reply_written(0, 1, 1).reply_written(0, 1, 2);
     (2..200).for_each(|operation| _ = harness.write(operation));
-    assert!(harness.script.contains("o102 not done"), "the client's queue is full");
+    assert!(harness.transcript.contains("o102 not done"), "the client's queue is full");
     refresh(&mut harness, 200);
     let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = harness.sent.last() else {
         panic!("no write")

@@ -4,14 +4,14 @@ use super::*;
 use crate::message::ANNOUNCEMENT;
 use expect_test::expect;
 
-fn racing(endpoints: usize) -> Harness {
+fn racing_harness(endpoints: usize) -> Harness {
     Harness::with_options(endpoints, ClientOptions { race_after: Nanos::millis(50), ..options() })
 }
 
 #[test]
 fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
-    let mut harness = racing(3);
-    harness.read(0).advance_time(Nanos::millis(50)).up(2).respond_to_read(2, 0);
+    let mut harness = racing_harness(3);
+    harness.read(0).advance_time(Nanos::millis(50)).connect(2).reply_read(2, 0);
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -30,8 +30,14 @@ fn a_slow_endpoint_is_overtaken_and_dropped_after_a_success() {
 
 #[test]
 fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
-    let mut harness = racing(2);
-    harness.read(0).advance_time(Nanos::millis(50)).up(1).up(0).reject_read(1, 0, NO_LEADER).wake();
+    let mut harness = racing_harness(2);
+    harness
+        .read(0)
+        .advance_time(Nanos::millis(50))
+        .connect(1)
+        .connect(0)
+        .reject_read(1, 0, NO_LEADER)
+        .advance_to_next_action();
     harness.check(expect![[r#"
         > submit o0 Read
           connect e0
@@ -53,11 +59,11 @@ fn a_slow_endpoint_takes_over_from_a_member_that_serves_nothing() {
 #[test]
 fn a_referred_client_moves_only_when_the_leader_has_responded() {
     let referral = ClientResponse::Welcome { tag: ANNOUNCEMENT, node: NodeId(0), leader: Some(NodeId(1)) };
-    let mut harness = racing(1);
-    harness.report_members(&[(0, "a0"), (1, "a1")]).start_session();
-    harness.receive(0, "n1 leads", referral.clone()).read(1).down(1).respond_to_read(0, 1);
-    harness.receive(0, "n1 leads", referral.clone()).up_as(1, 2);
-    harness.receive(0, "n1 leads", referral).up(1).write(2).written(0, 1, 1);
+    let mut harness = racing_harness(1);
+    harness.set_reported_members(&[(0, "a0"), (1, "a1")]).start_session();
+    harness.receive(0, "n1 leads", referral.clone()).read(1).disconnect(1).reply_read(0, 1);
+    harness.receive(0, "n1 leads", referral.clone()).connect_as(1, 2);
+    harness.receive(0, "n1 leads", referral).connect(1).write(2).reply_written(0, 1, 1);
     harness.check(expect![[r#"
         > e0 says n1 leads
           connect e1
@@ -84,8 +90,8 @@ fn a_referred_client_moves_only_when_the_leader_has_responded() {
 
 #[test]
 fn a_balancer_gets_a_new_connection_if_its_member_keeps_rejecting() {
-    let mut harness = racing(1);
-    harness.report_members(&[(0, "a0"), (1, "a0")]).read(0).up(0).reject_read(0, 0, NO_LEADER);
+    let mut harness = racing_harness(1);
+    harness.set_reported_members(&[(0, "a0"), (1, "a0")]).read(0).connect(0).reject_read(0, 0, NO_LEADER);
     harness.advance_time(Nanos::secs(1)).reject_read(0, 0, NO_LEADER).await_connect(0);
     harness.check(expect![[r#"
         > submit o0 Read
@@ -105,9 +111,9 @@ fn a_balancer_gets_a_new_connection_if_its_member_keeps_rejecting() {
 
 #[test]
 fn a_balancer_gets_a_new_connection_if_its_member_serves_only_reads() {
-    let mut harness = racing(1);
-    harness.report_members(&[(0, "a0"), (1, "a0")]).start_session();
-    harness.reject_write(0, 1, NO_LEADER).read(1).respond_to_read(0, 1);
+    let mut harness = racing_harness(1);
+    harness.set_reported_members(&[(0, "a0"), (1, "a0")]).start_session();
+    harness.reject_write(0, 1, NO_LEADER).read(1).reply_read(0, 1);
     harness.advance_time(Nanos::secs(1)).reject_write(0, 1, NO_LEADER);
     harness.check(expect![[r#"
         > e0 says refused: no leader is known

@@ -9,8 +9,8 @@ use expect_test::expect;
 #[test]
 fn the_first_write_opens_a_session_and_a_read_needs_none() {
     let mut harness = Harness::new(3);
-    harness.read(1).up(0).respond_to_read(0, 1);
-    harness.write(2).registered(0, 1).written(0, 1, 1);
+    harness.read(1).connect(0).reply_read(0, 1);
+    harness.write(2).reply_registered(0, 1).reply_written(0, 1, 1);
     harness.check(expect![[r#"
         > submit o1 Read
           connect e0
@@ -32,7 +32,7 @@ fn the_first_write_opens_a_session_and_a_read_needs_none() {
 fn writes_beyond_the_in_flight_limit_wait_and_acked_advances_without_gaps() {
     let mut harness = Harness::new(1);
     harness.start_session();
-    harness.write(1).write(2).written(0, 1, 2).written(0, 1, 1).write(3);
+    harness.write(1).write(2).reply_written(0, 1, 2).reply_written(0, 1, 1).write(3);
     harness.check(expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
@@ -54,15 +54,15 @@ fn sixty_four_in_flight_complete_in_any_order() {
     for operation in 1..=64 {
         harness.write(operation);
     }
-    let sent = harness.script.matches("<- write").count();
+    let sent = harness.transcript.matches("<- write").count();
     assert_eq!(sent, 63, "o0 is in flight too, so o64 has to wait");
     for sequence in (0..65).map(|step| step * 27 % 65 + 1).filter(|sequence| *sequence <= 64) {
-        harness.written(0, 1, sequence);
+        harness.reply_written(0, 1, sequence);
     }
-    harness.written(0, 1, 65);
-    let done = (0..=64).filter(|operation| harness.script.contains(&format!("  o{operation} done"))).count();
+    harness.reply_written(0, 1, 65);
+    let done = (0..=64).filter(|operation| harness.transcript.contains(&format!("  o{operation} done"))).count();
     assert_eq!((done, harness.client.outstanding()), (65, 0));
-    harness.script.clear();
+    harness.transcript.clear();
     harness.write(65);
     harness.check(expect![[r#"
         > submit o65 Write
@@ -73,8 +73,12 @@ fn sixty_four_in_flight_complete_in_any_order() {
 #[test]
 fn a_registration_is_retried_under_a_new_tag_and_only_the_response_to_the_retry_counts() {
     let mut harness = Harness::new(2);
-    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_response_to_first_registration());
-    harness.registered(1, 2).registered(1, 3);
+    harness.write(1).connect(0).advance_to_next_action().advance_to_next_action().connect(1).receive(
+        1,
+        "registered 1/0",
+        late_response_to_first_registration(),
+    );
+    harness.reply_registered(1, 2).reply_registered(1, 3);
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -99,13 +103,18 @@ fn a_registration_is_retried_under_a_new_tag_and_only_the_response_to_the_retry_
 }
 
 fn late_response_to_first_registration() -> ClientResponse {
-    ClientResponse::Registered { tag: 2, session: id(1), ttl: TTL }
+    ClientResponse::Registered { tag: 2, session: session_id(1), ttl: TTL }
 }
 
 #[test]
 fn pending_registration_is_kept_for_later_writes() {
     let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(2), ..options() });
-    harness.submit(1, Access::Write, Nanos::secs(1)).up(0).wake().registered(0, 1).write(2);
+    harness
+        .submit(1, Access::Write, Nanos::secs(1))
+        .connect(0)
+        .advance_to_next_action()
+        .reply_registered(0, 1)
+        .write(2);
     harness.check(expect![[r#"
         > submit o1 Write
           connect e0
@@ -124,7 +133,7 @@ fn pending_registration_is_kept_for_later_writes() {
 #[test]
 fn a_write_that_waited_for_a_session_reports_why_registration_was_rejected() {
     let mut harness = Harness::new(1);
-    harness.submit(1, Access::Write, Nanos::millis(20)).up(0);
+    harness.submit(1, Access::Write, Nanos::millis(20)).connect(0);
     let registration = RequestKey::Tag(harness.session_request_tag(0));
     harness.reject(0, registration, Rejection::OVERLOADED).advance_time(Nanos::millis(20));
     harness.check(expect![[r#"
@@ -143,7 +152,12 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
     let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 3, ..options() });
     // When the session expires, o0 and o2 have been sent, o1 was rejected and waits for a retry, and o3 is queued.
     harness.start_session().write(1).write(2).write(3).reject_write(0, 2, NO_LEADER);
-    harness.reject_write(0, 3, Rejection::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
+    harness
+        .reject_write(0, 3, Rejection::Expired)
+        .reply_registered(0, 8)
+        .reply_written(0, 1, 1)
+        .reply_written(0, 8, 1)
+        .reply_written(0, 8, 2);
     harness.check(expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
@@ -173,8 +187,8 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
 #[test]
 fn an_idle_session_is_kept_alive() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1);
-    harness.wake().done(0).wake();
+    harness.start_session().reply_written(0, 1, 1);
+    harness.advance_to_next_action().reply_done(0).advance_to_next_action();
     harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -190,28 +204,28 @@ fn an_idle_session_is_kept_alive() {
 #[test]
 fn no_keep_alive_is_sent_while_a_write_is_waiting() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1);
+    harness.start_session().reply_written(0, 1, 1);
     // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. Later, the client
     // registers a new session for another write, and the response comes late. That write is waiting too, so again no
     // keep-alive is sent.
     harness.now = Time::ZERO + Nanos::millis(9_900);
     harness
-        .down(0)
+        .disconnect(0)
         .write(1)
-        .wake()
-        .up(0)
-        .written(0, 1, 2)
+        .advance_to_next_action()
+        .connect(0)
+        .reply_written(0, 1, 2)
         .advance_time(Nanos::secs(60))
         .write(2)
         .advance_time(Nanos::millis(900))
-        .registered(0, 2);
-    assert!(!harness.script.contains("keep alive"), "{}", harness.script);
+        .reply_registered(0, 2);
+    assert!(!harness.transcript.contains("keep alive"), "{}", harness.transcript);
 }
 
 #[test]
 fn a_session_that_could_not_be_kept_alive_is_not_reused() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1).down(0).advance_time(Nanos::secs(29)).write(1).up(0);
+    harness.start_session().reply_written(0, 1, 1).disconnect(0).advance_time(Nanos::secs(29)).write(1).connect(0);
     harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -228,9 +242,9 @@ fn a_session_that_could_not_be_kept_alive_is_not_reused() {
 #[test]
 fn a_session_that_may_have_expired_takes_no_new_writes() {
     let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Nanos::secs(60), ..options() });
-    harness.submit(0, Access::Write, Nanos::secs(40)).up(0).registered(0, 1).advance_time(Nanos::secs(29));
+    harness.submit(0, Access::Write, Nanos::secs(40)).connect(0).reply_registered(0, 1).advance_time(Nanos::secs(29));
     harness.submit(1, Access::Write, Nanos::secs(60));
-    harness.advance_time(Nanos::secs(11)).registered(0, 2);
+    harness.advance_time(Nanos::secs(11)).reply_registered(0, 2);
     harness.check(expect![[r#"
         > submit o0 Write
           connect e0
@@ -254,7 +268,7 @@ fn a_session_that_may_have_expired_takes_no_new_writes() {
 #[test]
 fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1).wake();
+    harness.start_session().reply_written(0, 1, 1).advance_to_next_action();
     let keep_alive = RequestKey::Tag(harness.session_request_tag(0));
     harness.reject(0, keep_alive, Rejection::Expired);
     assert_eq!(harness.client.deadline(), None);
@@ -274,7 +288,7 @@ fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
 #[test]
 fn closing_finishes_outstanding_operations_and_then_closes_the_session() {
     let mut harness = Harness::new(1);
-    harness.start_session().close().write(1).written(0, 1, 1).done(0).write(2).up(0);
+    harness.start_session().close().write(1).reply_written(0, 1, 1).reply_done(0).write(2).connect(0);
     harness.check(expect![[r#"
         > close
         > submit o1 Write
@@ -308,7 +322,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           closed
     "#]]);
     let mut silent_node = Harness::new(1);
-    silent_node.start_session().written(0, 1, 1).close().advance_time(Nanos::secs(5));
+    silent_node.start_session().reply_written(0, 1, 1).close().advance_time(Nanos::secs(5));
     silent_node.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -368,9 +382,9 @@ fn invalid_options_are_reported_by_name() {
 #[test]
 fn f19_the_first_write_of_every_session_is_number_one() {
     let mut harness = Harness::new(1);
-    harness.write(0).up(0).registered(0, 1).written(0, 1, 0).written(0, 1, 1);
+    harness.write(0).connect(0).reply_registered(0, 1).reply_written(0, 1, 0).reply_written(0, 1, 1);
     // The session is lost, and the next one starts with the same sequence number.
-    harness.write(1).reject_write(0, 2, Rejection::Expired).write(2).registered(0, 5).written(0, 5, 1);
+    harness.write(1).reject_write(0, 2, Rejection::Expired).write(2).reply_registered(0, 5).reply_written(0, 5, 1);
     harness.check(expect![[r#"
         > submit o0 Write
           connect e0
@@ -405,7 +419,13 @@ fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
     // The next run of the client has the same seed, tags and sequence numbers, and remembers nothing. Responses to the
     // previous run might still arrive, but they refer to the old session.
     let mut harness = Harness::new(1);
-    harness.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
+    harness
+        .write(9)
+        .connect(0)
+        .reply_written(0, 1, 1)
+        .reply_registered(0, 7)
+        .reply_written(0, 1, 1)
+        .reply_written(0, 7, 1);
     harness.check(expect![[r#"
         > submit o9 Write
           connect e0
@@ -427,30 +447,30 @@ fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
 fn a_response_to_a_registration_that_was_not_sent_is_ignored() {
     let mut harness = Harness::new(2);
     // The second read keeps e0 connected, while the registration waits for e1.
-    harness.read(1).read(2).up(0).reject_read(0, 1, NO_LEADER).write(3);
+    harness.read(1).read(2).connect(0).reject_read(0, 1, NO_LEADER).write(3);
     for tag in 1..=8 {
-        harness.receive(0, "registered", ClientResponse::Registered { tag, session: id(1), ttl: TTL });
+        harness.receive(0, "registered", ClientResponse::Registered { tag, session: session_id(1), ttl: TTL });
     }
-    assert_eq!(harness.script.matches("Ignored(Unsolicited)").count(), 8, "{}", harness.script);
+    assert_eq!(harness.transcript.matches("Ignored(Unsolicited)").count(), 8, "{}", harness.transcript);
 }
 
 #[test]
 fn the_latency_of_a_session_request_sets_the_timeout() {
     let mut harness = Harness::new(1);
-    harness.write(0).up(0).advance_time(Nanos::millis(600)).registered(0, 1);
+    harness.write(0).connect(0).advance_time(Nanos::millis(600)).reply_registered(0, 1);
     assert_eq!(harness.client.links.timeout(EndpointId(0)), Nanos::millis(1200));
-    harness.written(0, 1, 1).wake().advance_time(Nanos::millis(700)).done(0);
-    assert_eq!(harness.client.links.timeout(EndpointId(0)), Nanos::millis(1400), "{}", harness.script);
+    harness.reply_written(0, 1, 1).advance_to_next_action().advance_time(Nanos::millis(700)).reply_done(0);
+    assert_eq!(harness.client.links.timeout(EndpointId(0)), Nanos::millis(1400), "{}", harness.transcript);
 }
 
 /// Submits two writes, and connects to a member that offers a session.
-fn with_offer() -> (Harness, SessionId) {
+fn harness_with_offer() -> (Harness, SessionId) {
     let mut harness = Harness::with_options(1, ClientOptions { takes_offers: true, ..options() });
     let node = NodeId(0);
     let session = SessionId::offered(Index(1), node, crate::ids::Incarnation(0), 0).unwrap();
-    let tag = harness.write(0).write(1).connect(0).last_tag(0, |request| Some(request.tag));
+    let tag = harness.write(0).write(1).connect_without_handshake(0).last_tag(0, |request| Some(request.tag));
     let offer = Some(SessionOffer { session, ttl: TTL }.into());
-    harness.script.clear();
+    harness.transcript.clear();
     harness.receive(
         0,
         "an offer",
@@ -461,8 +481,8 @@ fn with_offer() -> (Harness, SessionId) {
 
 #[test]
 fn writes_continue_in_a_registered_session_if_the_offer_is_rejected() {
-    let (mut harness, session) = with_offer();
-    harness.reject(0, RequestKey::Write(session, Sequence(1)), Rejection::Expired).registered(0, 2);
+    let (mut harness, session) = harness_with_offer();
+    harness.reject(0, RequestKey::Write(session, Sequence(1)), Rejection::Expired).reply_registered(0, 2);
     harness.check(expect![[r#"
         > e0 says an offer
           (Identified { endpoint: EndpointId(0), node: n0 })
@@ -481,9 +501,13 @@ fn writes_continue_in_a_registered_session_if_the_offer_is_rejected() {
 
 #[test]
 fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_rejected() {
-    let (mut harness, session) = with_offer();
+    let (mut harness, session) = harness_with_offer();
     let write = RequestKey::Write(session, Sequence(1));
-    harness.reject(0, write, Rejection::Deposed { leader: None }).wake().reject(0, write, Rejection::Expired);
+    harness.reject(0, write, Rejection::Deposed { leader: None }).advance_to_next_action().reject(
+        0,
+        write,
+        Rejection::Expired,
+    );
     harness.check(expect![[r#"
         > e0 says an offer
           (Identified { endpoint: EndpointId(0), node: n0 })
@@ -503,6 +527,6 @@ fn a_write_with_a_lost_attempt_is_unknown_if_the_offer_is_rejected() {
 #[test]
 fn closing_does_not_wait_for_a_commit() {
     let mut harness = Harness::new(1);
-    harness.start_session().written(0, 1, 1).close().progress(0, true);
-    assert!(harness.script.ends_with("> e0 says pending\n  disconnect e0\n  closed\n"), "{}", harness.script);
+    harness.start_session().reply_written(0, 1, 1).close().reply_progress(0, true);
+    assert!(harness.transcript.ends_with("> e0 says pending\n  disconnect e0\n  closed\n"), "{}", harness.transcript);
 }

@@ -29,7 +29,7 @@ impl Harness {
         })
     }
 
-    fn events(&mut self, endpoint: usize, watch: u64, (from, next): (u64, u64), text: &str) -> &mut Self {
+    fn send_watch_events(&mut self, endpoint: usize, watch: u64, (from, next): (u64, u64), text: &str) -> &mut Self {
         let tag = self.watch_tag(endpoint, watch);
         let payload = Bytes::copy_from_slice(text.as_bytes());
         let response = ClientResponse::Events { tag, from: Revision(from), next: Revision(next), payload };
@@ -45,12 +45,14 @@ impl Harness {
 #[test]
 fn watch_resumes_at_another_member_from_its_revision() {
     let mut harness = Harness::new(2);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "").events(0, 1, (5, 9), "abc").down(0).await_and_accept(1).events(
-        1,
-        1,
-        (9, 12),
-        "d",
-    );
+    harness
+        .watch(1, 5)
+        .connect(0)
+        .send_watch_events(0, 1, (5, 5), "")
+        .send_watch_events(0, 1, (5, 9), "abc")
+        .disconnect(0)
+        .await_and_accept(1)
+        .send_watch_events(1, 1, (9, 12), "d");
     harness.reject_watch(1, 1, NO_LEADER).await_and_accept(0);
     harness.check(expect![[r#"
         > watch w1 from 5
@@ -82,7 +84,7 @@ fn watch_resumes_at_another_member_from_its_revision() {
 #[test]
 fn a_watch_ends_only_if_no_member_can_serve_it() {
     let mut harness = Harness::new(1);
-    harness.watch(1, 5).up(0).reject_watch(0, 1, Rejection::OVERLOADED).wake();
+    harness.watch(1, 5).connect(0).reject_watch(0, 1, Rejection::OVERLOADED).advance_to_next_action();
     harness.reject_watch(0, 1, Rejection::Compacted { oldest: Revision(8) });
     harness.watch(2, 1).close();
     harness.check(expect![[r#"
@@ -108,9 +110,9 @@ fn a_watch_ends_only_if_no_member_can_serve_it() {
 #[test]
 fn cancelled_watch_reports_nothing() {
     let mut harness = Harness::new(1);
-    harness.watch(1, 5).up(0).unwatch(1).events(0, 1, (5, 9), "late").unwatch(1);
+    harness.watch(1, 5).connect(0).unwatch(1).send_watch_events(0, 1, (5, 9), "late").unwatch(1);
     let tag = harness.watch_tag(0, 1);
-    harness.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (9, 10), "later still");
+    harness.receive(0, "done", ClientResponse::Done { tag }).send_watch_events(0, 1, (9, 10), "later still");
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -130,8 +132,14 @@ fn cancelled_watch_reports_nothing() {
 fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
     let mut harness = Harness::with_options(1, ClientOptions { watch_credit: 100, ..options() });
     let text = "x".repeat(60);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 6), &text).consume(1, 40).consume(1, 1000).events(0, 1, (6, 7), &text);
-    harness.down(0).await_and_accept(0).consume(1, 60);
+    harness
+        .watch(1, 5)
+        .connect(0)
+        .send_watch_events(0, 1, (5, 6), &text)
+        .consume(1, 40)
+        .consume(1, 1000)
+        .send_watch_events(0, 1, (6, 7), &text);
+    harness.disconnect(0).await_and_accept(0).consume(1, 60);
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -157,7 +165,7 @@ fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
 #[test]
 fn a_dead_connection_with_only_watches_is_noticed() {
     let mut harness = Harness::new(2);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "");
+    harness.watch(1, 5).connect(0).send_watch_events(0, 1, (5, 5), "");
     let start = harness.now;
     harness.await_and_accept(1);
     assert!(harness.now.since(start) <= options().try_timeout.times(PING_INTERVAL_FACTOR + 2));
@@ -184,8 +192,14 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 #[test]
 fn watches_keep_their_connection_when_operations_move_to_the_leader() {
     let mut harness = Harness::new(2);
-    harness.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    harness.read(1).reject_read(0, 1, leader_is(1)).up(1).respond_to_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
+    harness.set_reported_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).connect(0).send_watch_events(0, 1, (5, 5), "");
+    harness
+        .read(1)
+        .reject_read(0, 1, leader_is(1))
+        .connect(1)
+        .reply_read(1, 1)
+        .send_watch_events(0, 1, (5, 6), "e")
+        .watch(2, 6);
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -213,8 +227,13 @@ fn watches_keep_their_connection_when_operations_move_to_the_leader() {
 #[test]
 fn watch_restarts_at_the_gap_after_a_lost_response() {
     let mut harness = Harness::new(1);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 6), "a").events(0, 1, (8, 9), "c").events(0, 1, (6, 9), "bc");
-    harness.events(0, 1, (6, 9), "bc again");
+    harness
+        .watch(1, 5)
+        .connect(0)
+        .send_watch_events(0, 1, (5, 6), "a")
+        .send_watch_events(0, 1, (8, 9), "c")
+        .send_watch_events(0, 1, (6, 9), "bc");
+    harness.send_watch_events(0, 1, (6, 9), "bc again");
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -235,8 +254,12 @@ fn watch_restarts_at_the_gap_after_a_lost_response() {
 #[test]
 fn revision_fragments_are_joined_and_dropped_on_disconnect() {
     let mut harness = Harness::new(2);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "a").down(0).await_and_accept(1);
-    harness.events(1, 1, (5, 5), "a").events(1, 1, (5, 5), "bb").events(1, 1, (5, 5), "").events(1, 1, (5, 6), "c");
+    harness.watch(1, 5).connect(0).send_watch_events(0, 1, (5, 5), "a").disconnect(0).await_and_accept(1);
+    harness
+        .send_watch_events(1, 1, (5, 5), "a")
+        .send_watch_events(1, 1, (5, 5), "bb")
+        .send_watch_events(1, 1, (5, 5), "")
+        .send_watch_events(1, 1, (5, 6), "c");
     harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
@@ -266,32 +289,37 @@ fn every_request_of_a_watch_needs_a_response_within_the_timeout() {
     let requests: [fn(&mut Harness) -> &mut Harness; 4] = [
         |harness| harness.watch(2, 5),
         |harness| harness.consume(1, 2),
-        |harness| harness.events(0, 1, (6, 6), "fragment"),
+        |harness| harness.send_watch_events(0, 1, (6, 6), "fragment"),
         |harness| harness.unwatch(1),
     ];
     for request in requests {
         let mut harness = Harness::with_options(1, ClientOptions { watch_credit: 4, ..options() });
-        request(harness.watch(1, 5).up(0).events(0, 1, (5, 6), "ab")).advance_time(options().try_timeout);
-        assert!(harness.script.contains("disconnect e0"), "{}", harness.script);
+        request(harness.watch(1, 5).connect(0).send_watch_events(0, 1, (5, 6), "ab"))
+            .advance_time(options().try_timeout);
+        assert!(harness.transcript.contains("disconnect e0"), "{}", harness.transcript);
     }
 }
 
 #[test]
 fn done_does_not_end_a_watch_that_was_not_cancelled() {
     let mut harness = Harness::new(1);
-    let tag = harness.watch(1, 5).up(0).watch_tag(0, 1);
-    harness.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (5, 6), "a");
-    assert!(harness.script.ends_with("w1 events before 6: a\n"), "{}", harness.script);
+    let tag = harness.watch(1, 5).connect(0).watch_tag(0, 1);
+    harness.receive(0, "done", ClientResponse::Done { tag }).send_watch_events(0, 1, (5, 6), "a");
+    assert!(harness.transcript.ends_with("w1 events before 6: a\n"), "{}", harness.transcript);
 }
 
 #[test]
 fn fragments_of_more_than_a_gibibyte_end_the_watch() {
     let mut harness = Harness::new(1);
-    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "a");
-    assert!(!harness.script.contains("w1 ended"));
+    harness.watch(1, 5).connect(0).send_watch_events(0, 1, (5, 5), "a");
+    assert!(!harness.transcript.contains("w1 ended"));
     // Nothing touches these zeros, so they need no real memory.
     let tag = harness.watch_tag(0, 1);
     let payload = Bytes::from(alloc::vec![0_u8; 1 << 30]);
     harness.receive(0, "1 GiB", ClientResponse::Events { tag, from: Revision(5), next: Revision(5), payload });
-    assert!(harness.script.contains("w1 ended") && harness.script.contains("e0 <- unwatch"), "{}", harness.script);
+    assert!(
+        harness.transcript.contains("w1 ended") && harness.transcript.contains("e0 <- unwatch"),
+        "{}",
+        harness.transcript
+    );
 }

@@ -103,7 +103,7 @@ impl History {
                 DiskAction::Write { file: file @ FileId::Segment(_), .. } => self.written_last.push(*file),
                 _ => {}
             }
-            harness.step();
+            harness.complete_next_operation();
             self.versions.push(harness.disk.clone());
         }
     }
@@ -123,7 +123,7 @@ impl History {
                 self.settle(harness);
             } else if self.rng.random_ratio(1, 15) {
                 base += 30;
-                harness.build_snapshot(base);
+                harness.start_snapshot(base);
                 self.settle(harness);
                 harness.journal.finalize_snapshot();
                 self.settle(harness);

@@ -16,11 +16,11 @@ fn written_records_are_read_back() {
     harness.append(accepted(1, 2));
     harness.append(Record::Committed { index: Index(3), batch: batch(9, 10_000) });
     let ticket = harness.journal.ticket();
-    assert!(harness.journal.wants_flush() && !harness.journal.covers(ticket));
+    assert!(harness.journal.wants_flush() && !harness.journal.is_durable(ticket));
     harness.flush();
     assert!(!harness.journal.wants_flush() && harness.journal.backlog() > 10_000);
     harness.settle();
-    assert!(harness.journal.covers(ticket));
+    assert!(harness.journal.is_durable(ticket));
     assert_eq!(harness.journal.backlog(), 0);
     harness.append(commit_index(1));
     harness.run_until_idle();
@@ -51,10 +51,17 @@ fn a_ticket_is_covered_only_when_its_promise_is_durable() {
     let second_ticket = harness.journal.ticket();
     harness.flush();
     // A promise is durable only after two writes, one for each half of the identity file.
-    assert!(harness.step() && !harness.journal.covers(first_ticket), "only one half of the identity file is written");
-    assert!(harness.step() && harness.journal.covers(first_ticket) && !harness.journal.covers(second_ticket));
+    assert!(
+        harness.complete_next_operation() && !harness.journal.is_durable(first_ticket),
+        "only one half of the identity file is written"
+    );
+    assert!(
+        harness.complete_next_operation()
+            && harness.journal.is_durable(first_ticket)
+            && !harness.journal.is_durable(second_ticket)
+    );
     harness.settle();
-    assert!(harness.journal.covers(second_ticket));
+    assert!(harness.journal.is_durable(second_ticket));
     assert_eq!(harness.reopen(&options).recovered.identity.promised, view(9));
 }
 
@@ -69,7 +76,7 @@ fn a_log_of_many_segments_is_read_back() {
         }
     }
     harness.append(Record::Accepted { view: view(20), index: Index(100), batch: batch(7, 50_000) });
-    harness.append_in_rounds([accepted(20, 101)]);
+    harness.append_in_group_commits([accepted(20, 101)]);
     assert!(harness.disk.files.len() > 25, "{} files", harness.disk.files.len());
     let harness = harness.reopen(&options).reopen(&options);
     assert_eq!(harness.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), (1..=101).collect::<Vec<_>>());
@@ -80,7 +87,7 @@ fn a_log_of_many_segments_is_read_back() {
 fn facts_are_parsed_from_the_bytes_of_a_write() {
     let options = options(64, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     harness.now = harness.now + options.seal_delay_under_load();
     let large = (4000..).map(|length| batch(5, length)).find(|batch| batch.bytes().len() == 4096).unwrap();
     harness.append(Record::Accepted { view: view(1), index: Index(2), batch: large.clone() });
@@ -109,7 +116,7 @@ fn the_format_is_that_of_version_14() {
     let options = options(8, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
-    harness.append_in_rounds([
+    harness.append_in_group_commits([
         accepted(2, 1),
         commit_index(1),
         Record::Committed { index: Index(2), batch: batch(3, 9) },
@@ -127,7 +134,7 @@ fn starts_take_no_space() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let files = harness.disk.files();
     for start in 1..=200 {
-        harness.append_in_rounds([accepted(start, 1)]);
+        harness.append_in_group_commits([accepted(start, 1)]);
         if start % 2 == 0 {
             harness.close();
         }

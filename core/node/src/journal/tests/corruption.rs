@@ -22,13 +22,13 @@ struct Run {
     disk: CachedDisk,
     pending: VecDeque<Output>,
     now: Time,
-    written: Vec<(Index, Batch)>,
+    written_batches: Vec<(Index, Batch)>,
 }
 
 impl Run {
     fn open(disk: CachedDisk, options: &JournalOptions) -> Run {
         let (journal, recovered) = open(&mut disk.visible_files(), options).unwrap_or_else(|error| panic!("{error}"));
-        Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1), written: Vec::new() }
+        Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1), written_batches: Vec::new() }
     }
 
     /// Takes one step: completes a disk operation, flushes, continues the snapshot, or performs the next of `actions`.
@@ -46,11 +46,13 @@ impl Run {
             match actions.next() {
                 None => return false,
                 Some(Action::Snapshot(index)) => {
-                    self.journal.build_snapshot(index, (index.0, log_hash(&self.written, index)), 64, &mut out)
+                    self.journal.start_snapshot(index, (index.0, log_hash(&self.written_batches, index)), 64, &mut out)
                 }
                 Some(Action::Append(records)) => {
                     self.now = self.now + half_seal_interval(&self.journal.options);
-                    records.into_iter().for_each(|record| self.journal.append(with_hash(record, &self.written)));
+                    records
+                        .into_iter()
+                        .for_each(|record| self.journal.append(with_hash(record, &self.written_batches)));
                 }
                 Some(Action::Promise(view)) => self.journal.promise(view),
                 Some(Action::Idle) => {
@@ -96,12 +98,12 @@ fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularit
     let written = batches_appended_by(actions);
     let mut identified = 0;
     let mut lost = 0;
-    let mut incarnation = Run { written: written.clone(), ..Run::open(CachedDisk::formatted(), options) };
+    let mut incarnation = Run { written_batches: written.clone(), ..Run::open(CachedDisk::formatted(), options) };
     let mut remaining_actions = actions.iter().cloned();
     loop {
-        for crash in incarnation.disk.crashes(&incarnation.pending, granularity) {
+        for crash in incarnation.disk.possible_crash_states(&incarnation.pending, granularity) {
             let mut reopened = Run::open(crash, options);
-            while !reopened.journal.ready() {
+            while !reopened.journal.is_ready() {
                 reopened.step(&mut core::iter::empty());
             }
             let disk = reopened.disk.durable;

@@ -17,23 +17,23 @@ enum Corruption {
 impl Disk {
     fn corrupt(&mut self, corruption: &Corruption) {
         match corruption {
-            Corruption::Flip { file, offset, bits } => self.content(file)[*offset as usize] ^= bits,
+            Corruption::Flip { file, offset, bits } => self.file_content_mut(file)[*offset as usize] ^= bits,
             Corruption::Fill { file, offset, length, byte } => {
-                let content = self.content(file);
+                let content = self.file_content_mut(file);
                 let end = content.len().min((offset + length) as usize);
                 content[*offset as usize..end].fill(*byte);
             }
             Corruption::Unreadable { file, offset, length } => {
                 self.unreadable_ranges.push((*file, *offset, offset + length))
             }
-            Corruption::Truncated { file, length } => self.content(file).truncate(*length as usize),
+            Corruption::Truncated { file, length } => self.file_content_mut(file).truncate(*length as usize),
             Corruption::Missing { file } => {
                 self.files.remove(file);
             }
         }
     }
 
-    fn content(&mut self, file: &FileId) -> &mut Vec<u8> {
+    fn file_content_mut(&mut self, file: &FileId) -> &mut Vec<u8> {
         Rc::make_mut(self.files.get_mut(file).expect("a file that exists"))
     }
 
@@ -53,16 +53,16 @@ impl Disk {
 fn populated_harness(options: &JournalOptions) -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), options);
     harness.journal.promise(view(5));
-    harness.append_in_rounds((1..8).map(|index| accepted(1, index)));
-    harness.append_in_rounds([commit_index(3), accepted(2, 5), accepted(2, 6)]);
+    harness.append_in_group_commits((1..8).map(|index| accepted(1, index)));
+    harness.append_in_group_commits([commit_index(3), accepted(2, 5), accepted(2, 6)]);
     harness.run_until_idle();
     let mut harness = harness.reopen(options);
     harness.append(accepted(3, 6));
     harness.append(accepted(3, 7));
-    harness.append_in_rounds([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
+    harness.append_in_group_commits([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
     harness.append(accepted(3, 9));
-    harness.append_in_rounds([commit_index(6), accepted(5, 8)]);
-    harness.append_in_rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
+    harness.append_in_group_commits([commit_index(6), accepted(5, 8)]);
+    harness.append_in_group_commits([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
     harness.run_until_idle();
     assert!(harness.disk.files.len() > 3);
     harness
@@ -118,16 +118,16 @@ struct Fixture {
     options: JournalOptions,
     disk: Disk,
     clean: Recovered,
-    written: Vec<(Index, Batch)>,
+    written_batches: Vec<(Index, Batch)>,
 }
 
 impl Fixture {
     fn new() -> Self {
         let options = options(8, 4 << 10);
-        let Harness { disk, written, .. } = populated_harness(&options);
+        let Harness { disk, written_batches: written, .. } = populated_harness(&options);
         let clean = Harness::open(disk.clone(), &options).recovered;
         assert!(clean.entries.iter().all(|entry| entry.accepted.is_some() && entry.unknown.is_none()));
-        Self { options, disk, clean, written }
+        Self { options, disk, clean, written_batches: written }
     }
 
     /// Corrupts the disk, runs the journal until it is ready, and reopens it. Returns whether the corruption was
@@ -136,7 +136,7 @@ impl Fixture {
         let mut disk = self.disk.clone();
         corruptions.iter().for_each(|corruption| disk.corrupt(corruption));
         let first = Harness::open_until_ready(disk, &self.options);
-        if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
+        if let Err(rule) = check_recovered(&self.clean, &self.written_batches, &first.recovered) {
             panic!("{rule}: {corruptions:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
         }
         let second = Harness::open(first.disk, &self.options).recovered;

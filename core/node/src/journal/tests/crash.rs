@@ -70,7 +70,11 @@ impl CachedDisk {
     }
 
     /// All disk states that a crash may leave while `pending` operations are in progress.
-    pub(super) fn crashes(&self, pending: &VecDeque<Output>, granularity: Granularity) -> Vec<CachedDisk> {
+    pub(super) fn possible_crash_states(
+        &self,
+        pending: &VecDeque<Output>,
+        granularity: Granularity,
+    ) -> Vec<CachedDisk> {
         let mut states = Vec::new();
         // How far a creation, reuse or removal of a file has got: 0 is not begun, 1 is halfway, 2 is complete.
         for progress in 0..3 {
@@ -243,7 +247,7 @@ struct History {
 
 /// What recovery must return for an intact journal with exactly these records: the entries and the commit index. Each
 /// entry has its view, its batch, and whether it is committed.
-fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
+fn expected_recovery(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     let mut entries: BTreeMap<Index, (View, Batch, bool)> = BTreeMap::new();
     let mut last_committed = Index(0);
     for record in records {
@@ -267,7 +271,7 @@ fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
 }
 
 fn matches_model(recovered: &Recovered, records: &[Record]) -> bool {
-    let (mut entries, commit_index) = model(records);
+    let (mut entries, commit_index) = expected_recovery(records);
     entries = entries.split_off(&recovered.base.next());
     recovered.commit_index == commit_index.max(recovered.base)
         && recovered.entries.len() == entries.len()
@@ -290,7 +294,7 @@ impl History {
     }
 
     fn batches(&self) -> Vec<(Index, Batch)> {
-        model(&self.records).0.into_iter().map(|(index, (_, batch, _))| (index, batch)).collect()
+        expected_recovery(&self.records).0.into_iter().map(|(index, (_, batch, _))| (index, batch)).collect()
     }
 
     /// Compares the recovered state with the history. Then truncates the history to the records that survived.
@@ -349,7 +353,7 @@ impl Explorer {
         let mut tickets: VecDeque<(Ticket, usize, View)> = VecDeque::new();
         let mut now = Time(1);
         loop {
-            for crash in disk.crashes(&pending, granularity) {
+            for crash in disk.possible_crash_states(&pending, granularity) {
                 self.run_incarnation(number + 1, crash, history.clone());
             }
             let mut out = Vec::new();
@@ -365,7 +369,7 @@ impl Explorer {
                 match actions.next() {
                     Some(Action::Snapshot(index)) => {
                         history.started_snapshot = index;
-                        journal.build_snapshot(index, (index.0, log_hash(&history.batches(), index)), 64, &mut out);
+                        journal.start_snapshot(index, (index.0, log_hash(&history.batches(), index)), 64, &mut out);
                     }
                     Some(Action::Append(records)) => {
                         now = now + half_seal_interval(&self.options);
@@ -388,14 +392,15 @@ impl Explorer {
                 }
             }
             pending.extend(out);
-            if journal.ready() && history.incarnation != recovered.identity.incarnation.0 {
+            if journal.is_ready() && history.incarnation != recovered.identity.incarnation.0 {
                 history.incarnation = recovered.identity.incarnation.0;
                 // From now on the node sends messages based on what it recovered.
                 history.acknowledged = history.acknowledged.max(recovered_length(&recovered, &history));
                 history.promised = recovered.identity.promised;
             }
-            history.finalized_snapshot = journal.take_finalized().map_or(history.finalized_snapshot, |meta| meta.index);
-            while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
+            history.finalized_snapshot =
+                journal.take_finalized_snapshot().map_or(history.finalized_snapshot, |meta| meta.index);
+            while tickets.front().is_some_and(|(ticket, ..)| journal.is_durable(*ticket)) {
                 let (_, length, promised) = tickets.pop_front().expect("the queue is not empty");
                 history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..length]));
                 history.promised = history.promised.max(promised);

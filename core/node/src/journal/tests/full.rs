@@ -11,7 +11,7 @@ const SNAPSHOT_FILE: FileId = FileId::Snapshot(1);
 
 impl Harness {
     /// Fails the oldest pending operation with `error`.
-    fn fail(&mut self, error: DiskError) -> Result<Vec<Output>, Fault> {
+    fn fail_next_operation(&mut self, error: DiskError) -> Result<Vec<Output>, Fault> {
         let Some(Output::Disk { op, .. }) = self.pending.pop_front() else { panic!("no operation is pending") };
         let mut out = Vec::new();
         self.journal.complete(self.now, op, DiskResult::Failed(error), &mut out).map(|is_journal_op| {
@@ -22,13 +22,13 @@ impl Harness {
 
     /// Starts snapshot 1 and abandons it at once, so that its file is first created and then removed.
     fn start_and_abandon_snapshot(&mut self) {
-        self.build_snapshot(1);
+        self.start_snapshot(1);
         let mut out = Vec::new();
         self.journal.abandon_snapshot(&mut out);
         self.pending.extend(out);
     }
 
-    fn wake(&mut self) {
+    fn advance_to_deadline(&mut self) {
         self.now = self.journal.deadline().expect("something is due").max(self.now);
         let mut out = Vec::new();
         self.journal.wake(self.now, &mut out);
@@ -52,7 +52,7 @@ fn with_half_full_segment() -> Harness {
     for index in 2.. {
         harness.append(accepted(1, index));
         harness.flush();
-        harness.step();
+        harness.complete_next_operation();
         harness.flush();
         if pending_file(&harness) == Some(FileId::Segment(2)) {
             return harness;
@@ -65,32 +65,32 @@ fn with_half_full_segment() -> Harness {
 fn records_wait_for_a_segment_until_disk_has_space() {
     let mut harness = with_half_full_segment();
     let full = NodeEvent::DiskFull { file: FileId::Segment(2) };
-    assert_eq!(harness.fail(DiskError::Full), Ok(vec![Output::Event(full)]));
+    assert_eq!(harness.fail_next_operation(DiskError::Full), Ok(vec![Output::Event(full)]));
     let full_since = harness.now;
     // The current segment still accepts records.
     let ticket = harness.journal.ticket();
     harness.settle();
-    assert!(harness.journal.covers(ticket));
+    assert!(harness.journal.is_durable(ticket));
     for index in 10..20 {
         harness.append(accepted(1, index));
     }
     let ticket = harness.journal.ticket();
     harness.settle();
-    assert!(!harness.journal.covers(ticket) && harness.journal.waiting_since() == Some(full_since));
+    assert!(!harness.journal.is_durable(ticket) && harness.journal.waiting_since() == Some(full_since));
     for _ in 0..3 {
         let before = harness.now;
-        harness.wake();
+        harness.advance_to_deadline();
         assert!(harness.now >= before + DISK_FULL_RETRY_INTERVAL);
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
         assert_eq!(harness.journal.waiting_since(), Some(full_since), "a retry does not count as progress");
-        harness.fail(DiskError::Full).unwrap();
+        harness.fail_next_operation(DiskError::Full).unwrap();
         assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
     }
-    assert_eq!(harness.journal.full_since(), Some(full_since));
-    harness.wake();
+    assert_eq!(harness.journal.disk_full_since(), Some(full_since));
+    harness.advance_to_deadline();
     harness.settle();
-    assert!(harness.journal.covers(ticket));
-    assert_eq!((harness.journal.waiting_since(), harness.journal.full_since()), (None, None));
+    assert!(harness.journal.is_durable(ticket));
+    assert_eq!((harness.journal.waiting_since(), harness.journal.disk_full_since()), (None, None));
     let harness = harness.reopen(&options(8, 64 << 10));
     assert_eq!(harness.recovered.entries.last().map(|entry| entry.index), Some(Index(19)));
 }
@@ -99,17 +99,17 @@ fn records_wait_for_a_segment_until_disk_has_space() {
 fn snapshot_is_abandoned_on_full_disk_and_retried() {
     for written_blocks in 0..2 {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
-        harness.append_in_rounds([accepted(1, 1)]);
+        harness.append_in_group_commits([accepted(1, 1)]);
         harness.run_until_idle();
-        harness.build_snapshot(1);
+        harness.start_snapshot(1);
         for _ in 0..written_blocks {
-            harness.step();
+            harness.complete_next_operation();
             let mut out = Vec::new();
             harness.journal.add_block(b"state");
             harness.journal.write_blocks(Time::ZERO, &mut out);
             harness.pending.extend(out);
         }
-        let mut out = harness.fail(DiskError::Full).unwrap();
+        let mut out = harness.fail_next_operation(DiskError::Full).unwrap();
         assert_eq!(out.remove(0), Output::Event(NodeEvent::DiskFull { file: SNAPSHOT_FILE }));
         assert!(
             matches!(&out[..], [Output::Disk { action: DiskAction::Remove { file: SNAPSHOT_FILE }, .. }]),
@@ -117,9 +117,9 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
         );
         harness.pending.extend(out);
         harness.settle();
-        assert!(harness.journal.take_abandoned_snapshot() && !harness.journal.take_abandoned_snapshot());
-        assert!(harness.journal.partial_index().is_none() && !harness.journal.can_write_snapshots());
-        harness.wake();
+        assert!(harness.journal.take_snapshot_failure() && !harness.journal.take_snapshot_failure());
+        assert!(harness.journal.partial_snapshot_index().is_none() && !harness.journal.can_write_snapshots());
+        harness.advance_to_deadline();
         assert!(harness.journal.can_write_snapshots() && harness.journal.deadline().is_none());
     }
 }
@@ -127,18 +127,18 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
 #[test]
 fn a_full_disk_makes_the_journal_delete_spare_segments() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(4, 64 << 10));
-    harness.append_in_rounds((1..=10).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=10).map(|index| accepted(1, index)));
     harness.snapshot(8);
     let segment_count =
         |harness: &Harness| harness.disk.files.keys().filter(|file| matches!(file, FileId::Segment(_))).count();
     assert_eq!(segment_count(&harness), 4, "the current segment, the next one, and two spares");
-    harness.build_snapshot(9);
-    let out = harness.fail(DiskError::Full).unwrap();
+    harness.start_snapshot(9);
+    let out = harness.fail_next_operation(DiskError::Full).unwrap();
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
     harness.settle();
     assert_eq!(segment_count(&harness), 3);
     harness.run_until_idle();
-    harness.append_in_rounds((11..=14).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((11..=14).map(|index| accepted(1, index)));
     assert!(harness.disk.files.contains_key(&FileId::Segment(5)));
     assert_eq!(harness.segments_created, 4, "an old file was reused as the fifth segment");
 }
@@ -147,19 +147,19 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
 fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.start_and_abandon_snapshot();
-    assert!(harness.fail(DiskError::Full).is_ok());
-    assert!(!harness.journal.take_abandoned_snapshot());
+    assert!(harness.fail_next_operation(DiskError::Full).is_ok());
+    assert!(!harness.journal.take_snapshot_failure());
 }
 
 #[test]
 fn removal_on_full_disk_is_retried() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.start_and_abandon_snapshot();
-    harness.step();
+    harness.complete_next_operation();
     assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
-    harness.fail(DiskError::Full).unwrap();
+    harness.fail_next_operation(DiskError::Full).unwrap();
     assert_eq!(pending_file(&harness), None, "the next attempt has to wait");
-    harness.wake();
+    harness.advance_to_deadline();
     assert!(matches!(
         harness.pending.front(),
         Some(Output::Disk { action: DiskAction::Remove { file: SNAPSHOT_FILE }, .. })
@@ -173,9 +173,9 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
     let mut harness = with_half_full_segment();
     let creation = harness.pending.pop_back();
     harness.start_and_abandon_snapshot();
-    harness.step();
+    harness.complete_next_operation();
     assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
-    harness.fail(DiskError::Full).unwrap();
+    harness.fail_next_operation(DiskError::Full).unwrap();
     harness.pending.extend(creation);
     harness.settle();
     assert!(!harness.disk.files.contains_key(&SNAPSHOT_FILE));
@@ -184,14 +184,14 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
 #[test]
 fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
     let mut harness = with_half_full_segment();
-    harness.fail(DiskError::Full).unwrap();
+    harness.fail_next_operation(DiskError::Full).unwrap();
     assert!(!is_backlogged(&harness.journal));
     for index in 20..90 {
         harness.append(Record::Accepted { view: view(1), index: Index(index), batch: batch(1, 1 << 20) });
     }
     harness.settle();
     assert!(is_backlogged(&harness.journal));
-    harness.wake();
+    harness.advance_to_deadline();
     harness.settle();
     assert!(!is_backlogged(&harness.journal));
 }
@@ -199,25 +199,25 @@ fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
 #[test]
 fn a_start_that_needs_a_new_segment_acknowledges_nothing_before_there_is_space() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     harness.disk.write(FileId::Segment(1), crate::journal::segment::slot_offset(9), b"rot");
     let mut harness = Harness::open(harness.disk, &options(32, 64 << 10));
     harness.append(accepted(1, 2));
     let ticket = harness.journal.ticket();
     harness.flush();
     while pending_file(&harness) != Some(FileId::Segment(2)) {
-        assert!(harness.step());
+        assert!(harness.complete_next_operation());
     }
     let full_since = harness.now;
     for _ in 0..3 {
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
-        harness.fail(DiskError::Full).unwrap();
-        assert!(!harness.journal.ready() && !harness.journal.covers(ticket) && !harness.journal.wants_flush());
+        harness.fail_next_operation(DiskError::Full).unwrap();
+        assert!(!harness.journal.is_ready() && !harness.journal.is_durable(ticket) && !harness.journal.wants_flush());
         assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
-        harness.wake();
+        harness.advance_to_deadline();
     }
     harness.settle();
-    assert!(harness.journal.ready() && harness.journal.covers(ticket));
+    assert!(harness.journal.is_ready() && harness.journal.is_durable(ticket));
     let harness = harness.reopen(&options(32, 64 << 10));
     let indexes: Vec<_> = harness.recovered.entries.iter().map(|entry| entry.index.0).collect();
     assert_eq!(indexes, [1, 2]);
@@ -227,12 +227,15 @@ fn a_start_that_needs_a_new_segment_acknowledges_nothing_before_there_is_space()
 fn every_other_disk_error_stops_the_member() {
     // Any error other than a full disk stops the member. A full disk also stops it if the failed write is of records.
     let fault = |error| Err(Fault::Disk { file: FileId::Segment(2), error });
-    assert_eq!(with_half_full_segment().fail(DiskError::Io), fault(DiskError::Io));
-    assert_eq!(with_half_full_segment().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));
+    assert_eq!(with_half_full_segment().fail_next_operation(DiskError::Io), fault(DiskError::Io));
+    assert_eq!(with_half_full_segment().fail_next_operation(DiskError::ReadOnly), fault(DiskError::ReadOnly));
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.append(accepted(1, 1));
     harness.flush();
-    assert_eq!(harness.fail(DiskError::Full), Err(Fault::Disk { file: FileId::Segment(1), error: DiskError::Full }));
+    assert_eq!(
+        harness.fail_next_operation(DiskError::Full),
+        Err(Fault::Disk { file: FileId::Segment(1), error: DiskError::Full })
+    );
 }
 
 fn is_backlogged(journal: &Journal) -> bool {
@@ -244,10 +247,10 @@ fn a_log_at_its_limit_is_held_only_while_space_is_being_freed() {
     let options = JournalOptions { log_bytes: Some(1), ..options(4, 4096) };
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let is_held = |harness: &mut Harness, may_wait| {
-        harness.journal.limit_log(harness.now, may_wait, &mut Vec::new());
+        harness.journal.enforce_log_limit(harness.now, may_wait, &mut Vec::new());
         harness.journal.snapshots.is_log_held
     };
     assert!(!is_held(&mut harness, true));
-    harness.build_snapshot(1);
+    harness.start_snapshot(1);
     assert!(!is_held(&mut harness, false) && is_held(&mut harness, true));
 }

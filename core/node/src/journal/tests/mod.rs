@@ -59,7 +59,7 @@ impl Disk {
     /// A formatted directory.
     fn formatted() -> Disk {
         let mut disk = Disk::default();
-        for action in format(NODE, NONCE, &configuration()) {
+        for action in format(NODE, DIRECTORY_ID, &configuration()) {
             disk.perform(&action);
         }
         disk
@@ -97,7 +97,7 @@ impl Disk {
 }
 
 const NODE: NodeId = NodeId(1);
-const NONCE: DataDirectoryId = DataDirectoryId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
+const DIRECTORY_ID: DataDirectoryId = DataDirectoryId(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
 
 fn configuration() -> Configuration {
     let members = vec![NodeId(0), NodeId(1), NodeId(2)];
@@ -130,7 +130,7 @@ struct Harness {
     now: Time,
     pending: VecDeque<Output>,
     /// Every batch ever appended, with its index.
-    written: Vec<(Index, Batch)>,
+    written_batches: Vec<(Index, Batch)>,
     /// Number of segment files created in this incarnation, not counting reused ones.
     segments_created: usize,
 }
@@ -144,7 +144,7 @@ impl Harness {
             disk,
             now: Time(1),
             pending: VecDeque::new(),
-            written: Vec::new(),
+            written_batches: Vec::new(),
             segments_created: 0,
         }
     }
@@ -153,7 +153,7 @@ impl Harness {
     fn open_until_ready(disk: Disk, options: &JournalOptions) -> Harness {
         let mut harness = Harness::open(disk, options);
         harness.settle();
-        assert!(harness.journal.ready());
+        assert!(harness.journal.is_ready());
         harness
     }
 
@@ -164,7 +164,7 @@ impl Harness {
     }
 
     /// Performs the oldest pending operation and reports its completion. Returns false if there is none.
-    fn step(&mut self) -> bool {
+    fn complete_next_operation(&mut self) -> bool {
         let is_removal = |output: &&Output| matches!(output, Output::Disk { action: DiskAction::Remove { .. }, .. });
         assert!(self.pending.iter().filter(is_removal).count() <= 1, "files are removed one at a time");
         let Some(Output::Disk { op, action }) = self.pending.pop_front() else { return false };
@@ -179,7 +179,7 @@ impl Harness {
     /// Flushes and performs operations until none is pending. Work that waits for the journal's deadline is not done.
     fn settle(&mut self) {
         loop {
-            while self.step() {}
+            while self.complete_next_operation() {}
             if !self.journal.wants_flush() {
                 return;
             }
@@ -200,9 +200,9 @@ impl Harness {
 
     fn append(&mut self, record: Record) {
         if let Record::Accepted { index, batch, .. } | Record::Committed { index, batch } = &record {
-            self.written.push((*index, batch.clone()));
+            self.written_batches.push((*index, batch.clone()));
         }
-        self.journal.append(with_hash(record, &self.written));
+        self.journal.append(with_hash(record, &self.written_batches));
     }
 
     fn begin_close(&mut self) {
@@ -220,7 +220,7 @@ impl Harness {
 
     /// Appends these records, each in its own round (group commit). The rounds are so far apart that each round also
     /// writes the id slot (the second copy of the header) of the previous round's record.
-    fn append_in_rounds(&mut self, records: impl IntoIterator<Item = Record>) {
+    fn append_in_group_commits(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
             self.now = self.now + self.journal.options.seal_delay_under_load();
             self.append(record);
@@ -229,15 +229,15 @@ impl Harness {
     }
 
     /// Starts a snapshot. The operation that creates its file is then the last in `pending`.
-    fn build_snapshot(&mut self, index: u64) {
+    fn start_snapshot(&mut self, index: u64) {
         let mut out = Vec::new();
-        self.journal.build_snapshot(Index(index), (index, log_hash(&self.written, Index(index))), 64, &mut out);
+        self.journal.start_snapshot(Index(index), (index, log_hash(&self.written_batches, Index(index))), 64, &mut out);
         self.pending.extend(out);
     }
 
     /// Takes a snapshot without content.
     fn snapshot(&mut self, index: u64) {
-        self.build_snapshot(index);
+        self.start_snapshot(index);
         self.settle();
         self.journal.finalize_snapshot();
         self.settle();
@@ -245,7 +245,7 @@ impl Harness {
 
     /// Reopens the same directory as it is.
     fn reopen(self, options: &JournalOptions) -> Harness {
-        Harness { written: self.written, ..Harness::open_until_ready(self.disk, options) }
+        Harness { written_batches: self.written_batches, ..Harness::open_until_ready(self.disk, options) }
     }
 }
 

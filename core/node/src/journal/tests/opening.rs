@@ -31,7 +31,7 @@ fn identity_update() -> (Disk, Vec<DiskAction>, JournalOptions) {
     harness.flush();
     while let Some(Output::Disk { action, .. }) = harness.pending.front() {
         writes.push(action.clone());
-        harness.step();
+        harness.complete_next_operation();
     }
     assert_eq!(writes.len(), 2);
     (before, writes, options)
@@ -109,7 +109,7 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
         assert_eq!(harness.recovered.identity.promised, view(2));
         harness.flush();
         // The first write only restores the second half.
-        harness.step();
+        harness.complete_next_operation();
         while let Some(Output::Disk { action, .. }) = harness.pending.front() {
             if let DiskAction::Write { file: FileId::Identity, writes } = action {
                 // The counter is the first field of a slot.
@@ -121,9 +121,9 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
                     assert!(incarnation >= harness.recovered.identity.incarnation);
                 }
             }
-            harness.step();
+            harness.complete_next_operation();
         }
-        assert!(harness.journal.ready());
+        assert!(harness.journal.is_ready());
     }
 }
 
@@ -141,7 +141,7 @@ fn identity_survives_a_torn_half_at_each_of_two_power_losses() {
         let mut disk = harness.disk.clone();
         tear(&mut disk, action.clone());
         assert_eq!(open(&mut disk, &options).unwrap().1.identity.promised, view(5));
-        harness.step();
+        harness.complete_next_operation();
     }
 }
 
@@ -152,7 +152,7 @@ fn promise_is_recovered_from_log_if_identity_is_outdated() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old = harness.disk.files[&FileId::Identity].clone();
     harness.journal.promise(view(7));
-    harness.append_in_rounds([accepted(7, 1)]);
+    harness.append_in_group_commits([accepted(7, 1)]);
     harness.run_until_idle();
     harness.disk.files.insert(FileId::Identity, old);
     for offset in [0, super::super::segment::slot_offset(0), super::super::segment::data_offset(32)] {
@@ -174,7 +174,7 @@ fn promise_is_recovered_from_log_despite_a_record_of_a_later_epoch() {
     harness.pending.pop_front();
     harness.settle();
     enter_next_epoch(&mut harness);
-    harness.append_in_rounds([accepted(7, 2)]);
+    harness.append_in_group_commits([accepted(7, 2)]);
     harness.disk.files.insert(FileId::Identity, old);
     assert_eq!(Harness::open(harness.disk, &options).recovered.identity.promised, view(7));
 }
@@ -185,7 +185,7 @@ fn an_acceptance_of_a_later_epoch_proves_the_identity_outdated_even_without_its_
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old = harness.disk.files[&FileId::Identity].clone();
     let view = enter_next_epoch(&mut harness);
-    harness.append_in_rounds([Record::Accepted { view, index: Index(2), batch: batch(1, 300) }]);
+    harness.append_in_group_commits([Record::Accepted { view, index: Index(2), batch: batch(1, 300) }]);
     harness.run_until_idle();
     harness.disk.files.insert(FileId::Identity, old);
     assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
@@ -195,7 +195,7 @@ fn an_acceptance_of_a_later_epoch_proves_the_identity_outdated_even_without_its_
 
 fn enter_next_epoch(harness: &mut Harness) -> View {
     let view = View::first_of(Epoch(1));
-    let entered = EnteredEpoch { first: Index(2), draft: Default::default(), disks: Vec::new(), is_removed: false };
+    let entered = EnteredEpoch { first: Index(2), spec: Default::default(), disks: Vec::new(), is_removed: false };
     harness.journal.enter(view, entered);
     view
 }
@@ -204,13 +204,13 @@ fn enter_next_epoch(harness: &mut Harness) -> View {
 fn bootstrap_survives_restart() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    let nonces: Vec<DataDirectoryId> = (0..16).map(|member| DataDirectoryId(u128::MAX - member)).collect();
-    harness.journal.record_bootstrap(ClusterId(77), nonces.clone());
+    let directory_ids: Vec<DataDirectoryId> = (0..16).map(|member| DataDirectoryId(u128::MAX - member)).collect();
+    harness.journal.record_bootstrap(ClusterId(77), directory_ids.clone());
     let ticket = harness.journal.ticket();
     harness.settle();
-    assert!(harness.journal.covers(ticket));
+    assert!(harness.journal.is_durable(ticket));
     assert_eq!(identity_of(&harness.disk.files[&FileId::Identity]).as_ref(), Ok(harness.journal.identity()));
-    assert_eq!(harness.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), nonces)));
+    assert_eq!(harness.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), directory_ids)));
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn only_a_blank_or_truncated_identity_is_unfinished() {
 fn a_sealed_disk_opens_only_for_recovery() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     let mut disk = harness.disk.clone();
     let files = harness.disk.files();
     let action = seal(&mut disk).unwrap().unwrap();
@@ -313,7 +313,7 @@ fn a_failed_write_is_a_fault_with_the_file_name() {
             harness.journal.clone().complete(harness.now, *op, error(), &mut Vec::new()).unwrap_err().to_string(),
         );
         assert_eq!(harness.journal.waiting_since(), Some(harness.now));
-        harness.step();
+        harness.complete_next_operation();
     }
     let files: Vec<&str> = faults.iter().filter_map(|fault| fault.split([' ', ':']).nth(1)).collect();
     assert_eq!(files, ["log/00000001.seg", "identity", "identity", "log/00000001.seg"]);
@@ -325,7 +325,7 @@ fn a_failed_write_is_a_fault_with_the_file_name() {
 fn identity_opens_despite_unreadable_slots() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     for slot in [0, 2, 3, 5] {
         harness.disk.unreadable_ranges.push((FileId::Identity, slot * 4096 + 512, slot * 4096 + 1024));
     }
@@ -338,13 +338,13 @@ fn identity_opens_despite_unreadable_slots() {
 fn check_open_error(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     corrupt(&mut harness.disk);
-    expected.assert_eq(&wrapped(&open(&mut harness.disk, &options).map(|_| ()).unwrap_err()));
+    expected.assert_eq(&wrapped_message(&open(&mut harness.disk, &options).map(|_| ()).unwrap_err()));
 }
 
 /// The text of `error`, broken into short lines.
-fn wrapped(error: &JournalError) -> String {
+fn wrapped_message(error: &JournalError) -> String {
     let mut text = String::new();
     let mut width = 0;
     for word in error.to_string().split(' ') {
@@ -423,7 +423,7 @@ fn open_errors_state_cause_and_remedy() {
 fn another_node_or_configuration_is_rejected() {
     let rejection = |node, genesis| {
         let opened = Journal::open(node, genesis, options(32, 4096), &mut Disk::formatted());
-        wrapped(&opened.map(|_| ()).unwrap_err())
+        wrapped_message(&opened.map(|_| ()).unwrap_err())
     };
     expect!["the data directory belongs to n1, not to n2"]
         .assert_eq(&rejection(NodeId(2), configuration().genesis_hash()));
@@ -443,7 +443,7 @@ fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
     let mut old = Rc::default();
     for index in 1..=2 {
         old = harness.disk.files[&FileId::Identity].clone();
-        harness.build_snapshot(index);
+        harness.start_snapshot(index);
         harness.settle();
         let mut out = Vec::new();
         harness.journal.add_block(b"state");

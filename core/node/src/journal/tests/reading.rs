@@ -1,7 +1,7 @@
 //! Tests of how files are read when a directory is opened: snapshots, unreadable sectors, and the amount that is read.
 
 use super::{
-    super::{block::BLOCK_BYTES, image::Image, segment::data_offset},
+    super::{block::BLOCK_BYTES, image::FileReader, segment::data_offset},
     *,
 };
 
@@ -9,7 +9,7 @@ use super::{
 fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.build_snapshot(1);
+    harness.start_snapshot(1);
     for block in [&[7; 64][..], b"end"] {
         harness.settle();
         let mut out = Vec::new();
@@ -48,7 +48,7 @@ fn only_unreadable_sectors_and_missing_bytes_fail_a_read() {
     disk.files.insert(file, Rc::new(vec![7; 20_000]));
     disk.unreadable_ranges.push((file, 1100, 1101));
     // The file has 20,000 bytes, but the image is told that it has 30,000.
-    let mut image = Image::new(&mut disk, file, 30_000);
+    let mut image = FileReader::new(&mut disk, file, 30_000);
     for (from, to, is_readable) in [
         (0, 1024, true),
         (0, 1025, false),
@@ -77,7 +77,7 @@ fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
     }
     let options = options(4, 1 << 20);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..=5).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=5).map(|index| accepted(1, index)));
     harness.disk.write(FileId::Segment(1), data_offset(4), b"rot");
     let mut disk = ByteCountingDisk(harness.disk, 0);
     let (_, recovered) = Journal::open(NODE, configuration().genesis_hash(), options, &mut disk).unwrap();
@@ -88,8 +88,8 @@ fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
 fn a_read_of_batches_stays_in_one_segment() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(4, 4096));
     // The second record of the second segment would fit right behind the first record of the first.
-    harness.append_in_rounds([1, 3, 4, 5, 6, 2].map(|index| accepted(1, index)));
-    let locations = [&harness.written[0], &harness.written[5]]
+    harness.append_in_group_commits([1, 3, 4, 5, 6, 2].map(|index| accepted(1, index)));
+    let locations = [&harness.written_batches[0], &harness.written_batches[5]]
         .map(|(index, batch)| harness.journal.take_location(*index, batch.digest()).unwrap());
     let mut out = Vec::new();
     harness.journal.read_batches(locations.into_iter(), 4096, &mut out);

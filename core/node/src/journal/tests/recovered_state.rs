@@ -4,8 +4,8 @@
 
 use super::{
     super::{
-        fold::Fold,
-        record::{Header, Kind},
+        fold::LogReplayer,
+        record::{Header, RecordKind},
         segment::{data_offset, slot_offset},
     },
     *,
@@ -77,7 +77,7 @@ fn describe(recovered: &Recovered) -> String {
 /// Replays these records, all of one incarnation, and compares the recovered state with `expected`.
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let replay = &mut |_: &[u8]| true;
-    let mut fold = Fold::new((Index::ZERO, 0), View::ZERO, replay);
+    let mut fold = LogReplayer::new((Index::ZERO, 0), View::ZERO, replay);
     let mut written = Vec::new();
     let blank = Header {
         tag: 0,
@@ -88,7 +88,7 @@ fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
         generation: 0,
         length: 0,
         promised: View::ZERO,
-        kind: Kind::Accepted,
+        kind: RecordKind::Accepted,
         view: View::ZERO,
         index: Index::ZERO,
         digest: Digest(0),
@@ -251,11 +251,11 @@ fn destroy_record(disk: &mut Disk, segment: u64, segment_records: u32, ordinal: 
 fn a_lost_tail_needs_a_bound_and_the_commits_up_to_it() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=3).map(|index| accepted(1, index)));
     harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
-    harness.append_in_rounds([accepted(2, 2)]);
+    harness.append_in_group_commits([accepted(2, 2)]);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
@@ -264,10 +264,10 @@ fn a_lost_tail_needs_a_bound_and_the_commits_up_to_it() {
         3: 1003 in 1.n1 uncertain"#]]
     .assert_eq(&describe(&harness.recovered));
     let lost_through = |harness: &Harness| harness.clone().reopen(&options).recovered.lost_through;
-    harness.journal.bound_loss(Index(3));
+    harness.journal.set_loss_bound(Index(3));
     harness.settle();
     assert_eq!(lost_through(&harness), Index(3));
-    harness.append_in_rounds([commit_index(3), accepted(2, 4)]);
+    harness.append_in_group_commits([commit_index(3), accepted(2, 4)]);
     assert_eq!(lost_through(&harness), Index::ZERO);
     destroy_record(&mut harness.disk, 1, 32, 2);
     assert_eq!(lost_through(&harness), Index(3), "new damage to the old file");
@@ -284,7 +284,7 @@ fn a_lost_tail_needs_a_bound_and_the_commits_up_to_it() {
 fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.append_in_group_commits([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
     harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 2);
     for _ in 0..3 {
@@ -301,7 +301,7 @@ fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
 fn a_record_behind_a_torn_one_stays_dropped_in_a_segment_with_a_lost_tail() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     harness.run_until_idle();
     harness.append(accepted(1, 2));
     harness.append(accepted(1, 3));
@@ -322,7 +322,7 @@ fn a_record_behind_a_torn_one_stays_dropped_in_a_segment_with_a_lost_tail() {
 fn missing_segments_are_a_bounded_loss_until_they_come_back() {
     let options = options(2, 4096);
     let mut stopped = Harness::open_until_ready(Disk::formatted(), &options);
-    stopped.append_in_rounds((1..=120).map(|index| accepted(1, index)));
+    stopped.append_in_group_commits((1..=120).map(|index| accepted(1, index)));
     stopped.close();
     for missing in [1..=1, 30..=30, 60..=60, 5..=40, 1..=60] {
         let mut harness = stopped.clone();
@@ -345,9 +345,9 @@ fn an_open_segment_from_before_the_last_start_has_lost_its_tail() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old = harness.disk.files[&FileId::Segment(1)].clone();
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     harness = harness.reopen(&options);
-    harness.append_in_rounds([accepted(1, 9)]);
+    harness.append_in_group_commits([accepted(1, 9)]);
     harness.disk.files.insert(FileId::Segment(1), old);
     assert_eq!(harness.reopen(&options).recovered.lost_through, Index::MAX);
 }
@@ -358,11 +358,11 @@ fn an_open_segment_from_before_the_last_start_has_lost_its_tail() {
 fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=3).map(|index| accepted(1, index)));
     harness.run_until_idle();
     let spare = harness.disk.files.remove(&FileId::Segment(2)).expect("the next segment is prepared");
     harness = harness.reopen(&options);
-    harness.append_in_rounds([accepted(1, 4), accepted(1, 5)]);
+    harness.append_in_group_commits([accepted(1, 4), accepted(1, 5)]);
     harness.run_until_idle();
     assert!(!harness.recovered.has_loss() && harness.journal.identity.stored.newest_segment() == 2);
     harness.disk.files.insert(FileId::Segment(2), spare);
@@ -379,7 +379,7 @@ fn the_segment_of_a_clone_is_a_loss() {
     let common = Harness::open_until_ready(Disk::formatted(), &options);
     let [clone, mut harness] = [1, 2].map(|round| {
         let mut harness = common.clone();
-        harness.append_in_rounds([accepted(round, 1)]);
+        harness.append_in_group_commits([accepted(round, 1)]);
         harness.close();
         harness
     });
@@ -401,7 +401,7 @@ fn an_identity_from_before_the_newest_used_segment_is_rejected() {
             if restarts && index == 2 {
                 harness = harness.reopen(&options);
             }
-            harness.append_in_rounds([accepted(1, index)]);
+            harness.append_in_group_commits([accepted(1, index)]);
             harness.run_until_idle();
         }
         harness.disk.files.insert(FileId::Identity, old_identity);
@@ -420,7 +420,7 @@ fn an_identity_from_before_the_creation_of_an_unused_segment_is_rejected() {
     // This record needs a larger segment. The member crashes as soon as that segment exists.
     harness.append(Record::Accepted { view: view(7), index: Index(1), batch: batch(1, 64 << 10) });
     harness.flush();
-    assert!(harness.step() && harness.disk.files.contains_key(&FileId::Segment(2)));
+    assert!(harness.complete_next_operation() && harness.disk.files.contains_key(&FileId::Segment(2)));
     harness.disk.files.insert(FileId::Identity, old_identity);
     assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
 }
@@ -428,7 +428,7 @@ fn an_identity_from_before_the_creation_of_an_unused_segment_is_rejected() {
 #[test]
 fn only_the_used_slots_of_a_closed_segment_can_be_corrupted() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     harness.close();
     for (slot, corrupted) in [(1, vec![]), (0, vec![FileId::Segment(1)])] {
         harness.disk.write(FileId::Segment(1), slot_offset(slot), &[0x55; 8]);
@@ -445,10 +445,10 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     harness.append(accepted(1, 1));
     let ticket = harness.journal.ticket();
     harness.flush();
-    assert!(harness.step() && !harness.journal.covers(ticket) && harness.journal.backlog() > 0);
+    assert!(harness.complete_next_operation() && !harness.journal.is_durable(ticket) && harness.journal.backlog() > 0);
     assert!(harness.journal.wants_flush(), "the slots do not wait for more records");
     harness.flush();
-    assert!(harness.step() && harness.journal.covers(ticket) && harness.journal.backlog() == 0);
+    assert!(harness.complete_next_operation() && harness.journal.is_durable(ticket) && harness.journal.backlog() == 0);
     harness.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
     let harness = harness.reopen(&eager);
     assert_eq!(describe(&harness.recovered), "commit index 0\n1: unknown in 1.n1");
@@ -462,7 +462,7 @@ fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);
     for idle in [false, true] {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-        harness.append_in_rounds([accepted(1, 1)]);
+        harness.append_in_group_commits([accepted(1, 1)]);
         if idle {
             harness.run_until_idle();
         }

@@ -38,7 +38,7 @@ fn record_bytes() -> u64 {
 fn recover_corrupted(body: RecordCorruption, slot: SlotCorruption, has_later_round: bool) -> Recovered {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.append_in_group_commits([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
     harness.run_until_idle();
     let mut disk = harness.disk;
     let file = FileId::Segment(1);
@@ -51,12 +51,12 @@ fn recover_corrupted(body: RecordCorruption, slot: SlotCorruption, has_later_rou
     }
     match slot {
         SlotCorruption::Good => {}
-        SlotCorruption::Blank => disk.write(file, slot_at, &blank_slot(NONCE, harness.journal.segment(), 1)),
+        SlotCorruption::Blank => disk.write(file, slot_at, &blank_slot(DIRECTORY_ID, harness.journal.segment(), 1)),
         SlotCorruption::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
     if !has_later_round {
         disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
-        disk.write(file, slot_offset(2), &blank_slot(NONCE, harness.journal.segment(), 2));
+        disk.write(file, slot_offset(2), &blank_slot(DIRECTORY_ID, harness.journal.segment(), 2));
     }
     Harness::open_until_ready(disk, &options).recovered
 }
@@ -117,7 +117,7 @@ fn recovery_table_covers_all_combinations() {
 fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     for record in [accepted(1, 2), accepted(2, 1), commit_index(1)] {
         harness.append(record);
     }
@@ -142,7 +142,7 @@ fn a_record_behind_a_torn_one_never_comes_back() {
     harness.settle();
     harness.disk.write(FileId::Segment(1), data_offset(RECORDS), &[0; 8]);
     let mut harness = harness.reopen(&options);
-    harness.append_in_rounds([accepted(2, 1)]);
+    harness.append_in_group_commits([accepted(2, 1)]);
     let recovered = harness.reopen(&options).recovered;
     assert_eq!((describe(&recovered, 1), describe(&recovered, 2), recovered.has_loss()), ("kept", "-", false));
 }

@@ -28,7 +28,10 @@ fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
     assert!(!harness.journal.wants_flush(), "a round is under way");
     harness.flush();
     assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)]);
-    assert!(harness.step() && harness.pending.is_empty(), "a completion does not start the next round");
+    assert!(
+        harness.complete_next_operation() && harness.pending.is_empty(),
+        "a completion does not start the next round"
+    );
     assert!(harness.journal.wants_flush());
     harness.flush();
     assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)], "both waiting records are written as one piece");
@@ -67,7 +70,7 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     let options = options(32, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     assert_eq!(harness.journal.deadline(), None);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     let due = harness.now + options.seal_idle;
     assert_eq!(harness.journal.deadline(), Some(due));
     let mut out = Vec::new();
@@ -77,7 +80,7 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     let ticket = harness.journal.ticket();
     harness.append(commit_index(1));
     assert_eq!(harness.journal.ticket(), ticket, "nobody waits for a commit index");
-    assert!(!harness.journal.wants_round());
+    assert!(!harness.journal.wants_group_commit());
     harness.append(commit_index(2));
     harness.now = due;
     harness.journal.wake(due, &mut out);
@@ -106,15 +109,15 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
 fn the_next_segment_is_created_when_the_current_one_is_half_full() {
     let options = options(8, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..4).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..4).map(|index| accepted(1, index)));
     assert!(!harness.disk.files.contains_key(&FileId::Segment(2)));
-    harness.append_in_rounds([accepted(1, 4)]);
+    harness.append_in_group_commits([accepted(1, 4)]);
     assert!(harness.disk.files.contains_key(&FileId::Segment(2)));
     // The next segment is also created when half of the bytes are used. No record waits for that creation.
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();
-    harness.step();
+    harness.complete_next_operation();
     assert_eq!(pending_writes(&harness), [(FileId::Segment(2), 0)]);
     assert_eq!(harness.journal.waiting_since(), None);
 }
@@ -126,7 +129,7 @@ fn a_compacted_log_reuses_its_old_segments() {
     for interval in 2..=8 {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
         for index in 1..=300 {
-            harness.append_in_rounds([accepted(1, index)]);
+            harness.append_in_group_commits([accepted(1, index)]);
             if index % interval == 0 {
                 harness.snapshot(index);
             }
@@ -141,7 +144,7 @@ fn an_oversized_segment_is_removed_instead_of_reused() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
-    harness.append_in_rounds((2..=9).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((2..=9).map(|index| accepted(1, index)));
     harness.snapshot(9);
     let mut segments = harness.disk.files.iter().filter(|(file, _)| matches!(file, FileId::Segment(_)));
     assert!(segments.all(|(_, bytes)| bytes.len() as u64 == options.segment_bytes));
@@ -151,7 +154,7 @@ fn an_oversized_segment_is_removed_instead_of_reused() {
 fn the_wait_for_a_new_segment_starts_when_the_segment_is_needed() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=4).map(|index| accepted(1, index)));
     harness.run_until_idle();
     // This record is larger than the segment created in advance, so that segment is created again, with a larger size.
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
@@ -168,13 +171,13 @@ fn the_wait_for_a_new_segment_starts_when_the_segment_is_needed() {
 fn a_start_syncs_records_before_their_slots_and_the_identity_last() {
     let options = options(32, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1)]);
+    harness.append_in_group_commits([accepted(1, 1)]);
     let mut harness = Harness::open(harness.disk, &options);
     harness.flush();
     let mut durable = Vec::new();
     while let Some(Output::Disk { action, .. }) = harness.pending.front() {
         durable.push(durable_extents(action).pop().map(|extent| extent.fact));
-        harness.step();
+        harness.complete_next_operation();
     }
     use Fact::{Accepted, Identity, Slot};
     assert!(matches!(
@@ -203,7 +206,7 @@ fn a_start_syncs_records_before_their_slots_and_the_identity_last() {
 fn the_scrubber_replaces_a_corrupted_next_segment() {
     let options = options(4, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((1..=3).map(|index| accepted(1, index)));
     harness.disk.write(FileId::Segment(2), 0, &[0; 3 * 4096]);
     harness.journal.begin_scrub();
     let mut out = Vec::new();
@@ -215,6 +218,6 @@ fn the_scrubber_replaces_a_corrupted_next_segment() {
         harness.journal.complete(harness.now, op, read, &mut out).unwrap();
     }
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
-    harness.append_in_rounds((4..=5).map(|index| accepted(1, index)));
+    harness.append_in_group_commits((4..=5).map(|index| accepted(1, index)));
     assert!(!harness.reopen(&options).recovered.has_loss());
 }

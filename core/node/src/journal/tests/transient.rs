@@ -111,7 +111,7 @@ impl History {
             if repair_target.take_if(|target| first_uncommitted > *target).is_some() {
                 log.values_mut().for_each(|entry| entry.certain = true);
                 harness.append(self.commit_record(first_uncommitted - 1));
-                harness.journal.bound_loss(Index(first_uncommitted - 1));
+                harness.journal.set_loss_bound(Index(first_uncommitted - 1));
             }
         }
         self.crash(harness);

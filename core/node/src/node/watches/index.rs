@@ -20,7 +20,7 @@ const REBUILD_VISITS: usize = 8;
 
 /// An interval that contains `keys`, with bounds of at most [`BOUND_BYTES_MAX`] bytes. A wider interval is harmless,
 /// because a watch that is woken unnecessarily just finds no events.
-pub(super) fn widened(keys: &KeyRange) -> KeyRange {
+pub(super) fn widened_range(keys: &KeyRange) -> KeyRange {
     let cut = |bound: &[u8]| bound[..bound.len().min(BOUND_BYTES_MAX)].to_vec();
     let end = match &keys.end {
         Some(end) if end.len() > BOUND_BYTES_MAX => {
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn long_bounds_are_rounded_outward() {
         let bound = |head: &[u8], fill| [head, &[fill; 5000]].concat();
-        let widen = |end| widened(&KeyRange { first: bound(&[], 1), end: Some(end) });
+        let widen = |end| widened_range(&KeyRange { first: bound(&[], 1), end: Some(end) });
         assert_eq!(widen(bound(&[2], 255)), KeyRange { first: vec![1; BOUND_BYTES_MAX], end: Some(vec![3]) });
         assert_eq!([bound(&[], 255), vec![2]].map(|end| widen(end).end), [None, Some(vec![2])]);
     }

@@ -89,18 +89,18 @@ pub(super) struct Watches {
     /// The keys of the watches with [`Lookup::Indexed`].
     indexes: BTreeMap<Filter, KeyIndex<WatchId>>,
     /// The watches with [`Lookup::Future`], by their start revision.
-    future: BTreeSet<(Revision, WatchId)>,
+    future_watches: BTreeSet<(Revision, WatchId)>,
     /// The watches that wait to be served, except for those in `backlog` and `slow`.
     queue: FairQueue<WatchId>,
     /// The queued watches that are catching up.
     backlog: FairQueue<WatchId>,
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
-    slow: BTreeMap<ConnectionId, Vec<u64>>,
+    slow_clients: BTreeMap<ConnectionId, Vec<u64>>,
     /// Watches that have been removed, but are still in a queue. Searching the queues for each would take quadratic
     /// time.
     removed: BTreeSet<WatchId>,
     /// The last revision whose changes were looked up in `indexes`.
-    seen: Revision,
+    seen_revision: Revision,
     bytes: Shares,
     counts: Shares,
     bytes_max: usize,
@@ -150,7 +150,7 @@ struct Watch {
     /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
     /// The last value of `next` that was sent to the client.
-    reported: Revision,
+    reported_revision: Revision,
 }
 
 /// Whether new changes are looked up for a watch.
@@ -183,13 +183,13 @@ struct CachedResponse {
 }
 
 /// The work of one call of [`Watches::serve`].
-struct Step<'l> {
+struct ServeStep<'l> {
     limits: &'l Limits,
     work: Work,
     cached: Option<CachedResponse>,
 }
 
-impl Step<'_> {
+impl ServeStep<'_> {
     fn has_capacity(&self) -> bool {
         self.work < self.limits.work_per_step as Work
     }
@@ -254,14 +254,15 @@ impl Watches {
         if self.watches.is_empty() {
             return None;
         }
-        let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
+        let progress =
+            ((self.seen_revision, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
         let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
         let permissions = self.have_permissions_changed.then_some(self.next_permissions_check);
         Time::earlier(Time::earlier(progress, permissions), not_following_deadline)
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.watches.keys().map(|(connection, _)| *connection).chain(self.slow.keys().copied())
+        self.watches.keys().map(|(connection, _)| *connection).chain(self.slow_clients.keys().copied())
     }
 
     pub fn audit(&self) -> AuditResult {
@@ -269,7 +270,7 @@ impl Watches {
             |amount: fn(&Watch) -> usize| self.watches.values().map(|watch| (watch.tenant, amount(watch))).collect();
         audit::compare("bytes of watches", &self.bytes, &shares(Watch::memory_bytes))?;
         audit::compare("numbers of watches", &self.counts, &shares(|_| 1))?;
-        let slow = self.slow.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
+        let slow = self.slow_clients.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
         let mut queue: Vec<_> = self.queue.iter().chain(self.backlog.iter()).copied().chain(slow).collect();
         let mut indexed: Vec<_> = self.indexes.values().flat_map(KeyIndex::entries).collect();
         indexed.sort_unstable();
@@ -281,7 +282,7 @@ impl Watches {
             Lookup::Future(start) => Some((start, *id)),
             Lookup::Indexed { .. } | Lookup::Suspended => None,
         });
-        audit::compare("watches of future revisions", &self.future, &future.collect())?;
+        audit::compare("watches of future revisions", &self.future_watches, &future.collect())?;
         let can_wake = watches().all(|(_, watch)| watch.is_behind || watch.lookup != Lookup::Suspended);
         audit::require(can_wake, "no change can wake a synced watch")?;
         let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| *id);
@@ -305,7 +306,7 @@ impl Watches {
         from: Revision,
         credit: u32,
     ) -> Result<(), Rejection> {
-        let keys = index::widened(&service.watched_keys(request)?);
+        let keys = index::widened_range(&service.watched_keys(request)?);
         if self.watches.contains_key(&id) {
             return Err(Rejection::Invalid("this connection has a watch with the same tag".to_string()));
         }
@@ -331,7 +332,7 @@ impl Watches {
             is_check_due: false,
             authorized_at: None,
             credit: credit.into(),
-            reported: from,
+            reported_revision: from,
         };
         // `has_capacity` checks whether one more byte fits, so count all but one byte of the new watch as already used.
         let all_but_one_byte = watch.memory_bytes() - 1;
@@ -343,7 +344,7 @@ impl Watches {
             return Err(Rejection::OVERLOADED);
         }
         if self.watches.is_empty() {
-            self.seen = service.revision();
+            self.seen_revision = service.revision();
         }
         self.bytes.add(tenant, watch.memory_bytes());
         self.counts.add(tenant, 1);
@@ -380,20 +381,20 @@ impl Watches {
 
     /// Drops the watches of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
-        self.set_flow(connection, true);
+        self.set_flow_control(connection, true);
         let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
         let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.remove(id));
     }
 
     /// Records that a client's send buffer is full (`open` is false) or has drained.
-    pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
+    pub fn set_flow_control(&mut self, connection: ConnectionId, open: bool) {
         if !open {
-            self.slow.entry(connection).or_default();
+            self.slow_clients.entry(connection).or_default();
             return;
         }
         // Requeue in the same order, so that a slow client's first watches do not starve its other watches.
-        for tag in self.slow.remove(&connection).unwrap_or_default() {
+        for tag in self.slow_clients.remove(&connection).unwrap_or_default() {
             if self.removed.remove(&(connection, tag)) {
                 continue;
             }
@@ -407,12 +408,12 @@ impl Watches {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let index = self.indexes.entry(watch.filter).or_default();
         match core::mem::replace(&mut watch.lookup, lookup) {
-            Lookup::Future(start) => _ = self.future.remove(&(start, id)),
+            Lookup::Future(start) => _ = self.future_watches.remove(&(start, id)),
             Lookup::Indexed { .. } => index.remove(&watch.keys, id),
             Lookup::Suspended => {}
         }
         match lookup {
-            Lookup::Future(start) => _ = self.future.insert((start, id)),
+            Lookup::Future(start) => _ = self.future_watches.insert((start, id)),
             Lookup::Indexed { .. } => index.insert(watch.keys.clone(), id),
             Lookup::Suspended => {}
         }
@@ -436,7 +437,9 @@ impl Watches {
         let removed = core::mem::take(&mut self.removed);
         self.queue.retain(|id| !removed.contains(id));
         self.backlog.retain(|id| !removed.contains(id));
-        self.slow.iter_mut().for_each(|(connection, tags)| tags.retain(|tag| !removed.contains(&(*connection, *tag))));
+        self.slow_clients
+            .iter_mut()
+            .for_each(|(connection, tags)| tags.retain(|tag| !removed.contains(&(*connection, *tag))));
     }
 
     // ---- Changes to the service's state.
@@ -446,8 +449,8 @@ impl Watches {
     pub fn observe_changes<S: Service>(&mut self, service: &S) -> Work {
         let mut woken = 0;
         if !self.watches.is_empty() {
-            self.oldest = service.oldest();
-            if self.seen < service.revision() {
+            self.oldest = service.oldest_revision();
+            if self.seen_revision < service.revision() {
                 woken = self.look_up_changes(service);
             }
             self.have_permissions_changed |= self.auth_status != service.auth_status();
@@ -458,7 +461,7 @@ impl Watches {
 
     /// Queues all watches, so that those which are no longer authorized are canceled even if their keys never change.
     #[cold]
-    fn queue_checks(&mut self, now: Time) {
+    fn queue_permission_checks(&mut self, now: Time) {
         self.have_permissions_changed = false;
         self.next_permissions_check = now + PERMISSIONS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
         self.watches.values_mut().for_each(|watch| watch.is_check_due = true);
@@ -468,21 +471,21 @@ impl Watches {
 
     /// Returns the number of affected watches.
     fn look_up_changes<S: Service>(&mut self, service: &S) -> usize {
-        while let Some(&(_, id)) = self.future.first().filter(|(start, _)| *start <= service.revision()) {
+        while let Some(&(_, id)) = self.future_watches.first().filter(|(start, _)| *start <= service.revision()) {
             self.set_lookup(id, Lookup::Indexed { idle_finds: 0 });
         }
-        if service.oldest_in_memory() > self.seen.next() {
+        if service.oldest_in_memory() > self.seen_revision.next() {
             self.mark_all_behind(service.revision());
             return self.watches.len();
         }
         let mut affected = Vec::new();
         let mut searches: Vec<_> = self.indexes.iter_mut().map(|(filter, index)| (filter, index.search())).collect();
-        service.scan_changes(self.seen.next(), &mut |revision, kind, key| {
+        service.scan_changes(self.seen_revision.next(), &mut |revision, kind, key| {
             for (_, search) in searches.iter_mut().filter(|(filter, _)| filter[kind as usize]) {
                 search.find(key, &mut |id| affected.push((revision, id)));
             }
         });
-        self.seen = service.revision();
+        self.seen_revision = service.revision();
         for &(revision, id) in &affected {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
             if !watch.is_behind {
@@ -503,8 +506,8 @@ impl Watches {
     /// Marks every watch as behind. Called when some changes after `seen` were freed before they could be looked up in
     /// the index. Those changes may have affected any watch.
     fn mark_all_behind(&mut self, revision: Revision) {
-        let first = self.seen.next();
-        self.seen = revision;
+        let first = self.seen_revision.next();
+        self.seen_revision = revision;
         let ids: Vec<WatchId> = self.watches.keys().copied().collect();
         for id in ids {
             let watch = self.watches.get_mut(&id).expect("the id was taken from `watches`");
@@ -520,7 +523,7 @@ impl Watches {
 
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &mut S, limits: &Limits, out: &mut Vec<Output>) {
-        let mut step = Step { limits, work: 0, cached: None };
+        let mut step = ServeStep { limits, work: 0, cached: None };
         while step.has_capacity()
             && let Some(id) = self.queue.pop_front()
         {
@@ -538,11 +541,11 @@ impl Watches {
         }
     }
 
-    fn serve_one<S: Service>(&mut self, service: &mut S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
+    fn serve_one<S: Service>(&mut self, service: &mut S, id: WatchId, step: &mut ServeStep<'_>, out: &mut Vec<Output>) {
         if self.removed.remove(&id) {
             return;
         }
-        if let Some(tags) = self.slow.get_mut(&id.0) {
+        if let Some(tags) = self.slow_clients.get_mut(&id.0) {
             return tags.push(id.1);
         }
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
@@ -563,14 +566,22 @@ impl Watches {
             step.work += service.work() - work_before;
             return self.reject(id, Rejection::Denied(denial), out);
         }
-        let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };
+        let oldest =
+            if core::mem::take(&mut watch.is_new) { service.oldest_revision() } else { service.oldest_in_memory() };
         if watch.is_behind && watch.next < oldest {
             step.work += service.work() - work_before;
-            return self.reject(id, Rejection::Compacted { oldest: service.oldest() }, out);
+            return self.reject(id, Rejection::Compacted { oldest: service.oldest_revision() }, out);
         }
         let tenant = watch.tenant;
-        let work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
-            Ok(sent_bytes) => work::sending(sent_bytes) + service.work() - work_before,
+        let work = match watch.send(
+            service,
+            self.seen_revision,
+            id,
+            step.limits.watch_response_bytes,
+            &mut step.cached,
+            out,
+        ) {
+            Ok(sent_bytes) => work::cost_of_sending(sent_bytes) + service.work() - work_before,
             Err(rejection) => return self.reject(id, rejection, out),
         };
         if !watch.is_behind {
@@ -618,11 +629,11 @@ impl Watches {
             self.not_following_since = None;
         }
         if self.have_permissions_changed && now >= self.next_permissions_check {
-            self.queue_checks(now);
+            self.queue_permission_checks(now);
         }
-        if now >= self.next_progress_check && (self.seen, self.oldest) != self.revisions_at_last_check {
+        if now >= self.next_progress_check && (self.seen_revision, self.oldest) != self.revisions_at_last_check {
             self.next_progress_check = now + PROGRESS_INTERVAL;
-            self.revisions_at_last_check = (self.seen, self.oldest);
+            self.revisions_at_last_check = (self.seen_revision, self.oldest);
             self.report_progress(service);
         }
     }
@@ -631,8 +642,8 @@ impl Watches {
     /// older half of the history. So after a reconnect the client can resume from a revision that is not compacted. The
     /// number of these notifications grows only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
-        let middle = Revision(service.oldest().0.midpoint(self.seen.0));
-        let needs_progress = |watch: &Watch| !watch.is_behind && watch.reported < middle;
+        let middle = Revision(service.oldest_revision().0.midpoint(self.seen_revision.0));
+        let needs_progress = |watch: &Watch| !watch.is_behind && watch.reported_revision < middle;
         let ids: Vec<WatchId> =
             self.watches.iter().filter(|(_, watch)| needs_progress(watch)).map(|(id, _)| *id).collect();
         for id in ids {
@@ -687,15 +698,15 @@ impl Watch {
         if events.len() > EVENT_BYTES_MAX {
             return Err(Rejection::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
         }
-        if self.offset > 0 && self.reported < self.next {
+        if self.offset > 0 && self.reported_revision < self.next {
             // A response with a fragment of a revision must have `from == next`. So an empty response first advances
             // the client to that revision.
-            let from = core::mem::replace(&mut self.reported, self.next);
+            let from = core::mem::replace(&mut self.reported_revision, self.next);
             let response = ClientResponse::Events { tag, from, next: self.next, payload: Bytes::new() };
             out.push(Output::Reply { connection, response });
         }
         if !events.is_empty() || self.is_response_due {
-            let from = core::mem::replace(&mut self.reported, self.next);
+            let from = core::mem::replace(&mut self.reported_revision, self.next);
             let next = self.next;
             self.is_response_due = false;
             self.credit -= events.len() as i64;

@@ -83,7 +83,7 @@ impl Watchable for HistoryService {
         self.revision
     }
 
-    fn oldest(&self) -> Revision {
+    fn oldest_revision(&self) -> Revision {
         self.oldest
     }
 
@@ -137,7 +137,7 @@ struct Client {
     is_slow: bool,
 }
 
-struct World {
+struct Harness {
     rng: ChaCha8Rng,
     service: HistoryService,
     watches: Watches,
@@ -158,9 +158,9 @@ fn decode(mut payload: &[u8]) -> Vec<Change> {
     events
 }
 
-impl World {
+impl Harness {
     fn new(seed: u64) -> Self {
-        World {
+        Harness {
             rng: ChaCha8Rng::seed_from_u64(seed),
             service: HistoryService { revision: Revision(1), ..HistoryService::default() },
             watches: Watches::new(usize::MAX),
@@ -227,7 +227,7 @@ impl World {
                     rejection: Rejection::Compacted { oldest },
                 } => {
                     let client = self.clients.remove(&(connection, tag)).unwrap();
-                    assert!(client.next < oldest && oldest == self.service.oldest());
+                    assert!(client.next < oldest && oldest == self.service.oldest_revision());
                     self.counts[2] += 1;
                 }
                 other => panic!("{other}"),
@@ -239,12 +239,12 @@ impl World {
         match self.random_below(20) {
             0..10 => self.write(),
             10 if self.clients.len() < 30 => {
-                let from = self.service.oldest().0
-                    + self.random_below(self.service.revision().0 - self.service.oldest().0 + 5);
+                let from = self.service.oldest_revision().0
+                    + self.random_below(self.service.revision().0 - self.service.oldest_revision().0 + 5);
                 self.add_watch(step_number, Revision(from));
             }
             11 if self.random_below(10) == 0 => {
-                let oldest = self.service.oldest().0;
+                let oldest = self.service.oldest_revision().0;
                 self.service.oldest = Revision(oldest + self.random_below(self.service.revision().0 - oldest + 1));
             }
             12 if self.random_below(10) == 0 => {
@@ -255,7 +255,7 @@ impl World {
             13 => {
                 let connection = ConnectionId(self.random_below(3));
                 let is_slow = self.random_below(2) == 0;
-                self.watches.set_flow(connection, !is_slow);
+                self.watches.set_flow_control(connection, !is_slow);
                 let of_connection = self.clients.iter_mut().filter(|(id, _)| id.0 == connection);
                 of_connection.for_each(|(_, client)| client.is_slow = is_slow);
             }
@@ -283,10 +283,10 @@ impl World {
 fn events_arrive_once_in_order_and_in_whole_revisions() {
     let mut counts = [0; 4];
     for seed in 0..30 {
-        let mut world = World::new(seed);
+        let mut world = Harness::new(seed);
         (0..2000).for_each(|step_number| world.step(step_number));
         for connection in 0..3 {
-            world.watches.set_flow(ConnectionId(connection), true);
+            world.watches.set_flow_control(ConnectionId(connection), true);
         }
         for (id, client) in &mut world.clients {
             client.is_slow = false;
@@ -307,10 +307,10 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
 
 #[test]
 fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     (0..10 * REVISIONS_PER_SCAN).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
     world.service.write([(vec![b'q'], Vec::new())]);
-    let add = |world: &mut World, tag, key, from| {
+    let add = |world: &mut Harness, tag, key, from| {
         let id = (ConnectionId(0), tag);
         let request = Bytes::from(vec![key, key + 1]);
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, from, 1 << 20).unwrap();
@@ -339,7 +339,7 @@ fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
 
 #[test]
 fn the_watches_of_a_slow_client_are_served_round_robin() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     for tag in 0..3 {
         world
             .watches
@@ -349,11 +349,11 @@ fn the_watches_of_a_slow_client_are_served_round_robin() {
     let limits = Limits { work_per_step: 1, ..Limits::DEFAULT };
     let mut out = Vec::new();
     for _ in 0..6 {
-        world.watches.set_flow(ConnectionId(0), false);
+        world.watches.set_flow_control(ConnectionId(0), false);
         world.write();
         world.watches.observe_changes(&world.service);
         world.watches.serve(&mut world.service, &limits, &mut out);
-        world.watches.set_flow(ConnectionId(0), true);
+        world.watches.set_flow_control(ConnectionId(0), true);
         world.watches.serve(&mut world.service, &limits, &mut out);
     }
     let tags = out.iter().filter_map(|output| match output {
@@ -365,7 +365,7 @@ fn the_watches_of_a_slow_client_are_served_round_robin() {
 
 #[test]
 fn watch_over_the_memory_limit_is_rejected() {
-    let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 3 / 2), ..World::new(1) };
+    let mut world = Harness { watches: Watches::new(WATCH_OVERHEAD_BYTES * 3 / 2), ..Harness::new(1) };
     let mut add =
         |tag| world.watches.add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1);
     assert_eq!([add(0), add(1)], [Ok(()), Err(Rejection::OVERLOADED)]);
@@ -373,7 +373,7 @@ fn watch_over_the_memory_limit_is_rejected() {
 
 #[test]
 fn identical_watches_share_event_buffers() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     let request = ALL_KEYS;
     for tag in 0..3 {
         world
@@ -395,7 +395,7 @@ fn identical_watches_share_event_buffers() {
 
 #[test]
 fn watches_time_out_without_leader() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     let timeout = Nanos::secs(1);
     let mut out = Vec::new();
     world.add_watch(3, Revision(1));
@@ -411,7 +411,7 @@ fn watches_time_out_without_leader() {
 
 #[test]
 fn oversized_revision_cancels_watch() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     let request = ALL_KEYS;
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, Revision(1), 1000).unwrap();
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
@@ -427,13 +427,13 @@ fn oversized_revision_cancels_watch() {
 
 #[test]
 fn compaction_triggers_progress_notification() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     let mut out = Vec::new();
     let request = Bytes::from_static(b"xy");
     (0..20).for_each(|_| world.write());
     let from = world.service.revision().next();
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, from, 1000).unwrap();
-    let mut count_responses = |world: &mut World, seconds| {
+    let mut count_responses = |world: &mut Harness, seconds| {
         out.clear();
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, Time::ZERO + Nanos::secs(seconds), true, Nanos::secs(1), &mut out);
@@ -449,7 +449,7 @@ fn compaction_triggers_progress_notification() {
 
 #[test]
 fn user_who_exhausts_watch_memory_does_not_starve_another_user() {
-    let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 1000), ..World::new(1) };
+    let mut world = Harness { watches: Watches::new(WATCH_OVERHEAD_BYTES * 1000), ..Harness::new(1) };
     let mut add = |user, tag| {
         let caller = Caller::ANONYMOUS.with_user(user).unwrap();
         world.watches.add(&world.service, (ConnectionId(0), tag), caller, &ALL_KEYS, Revision(2), 1)
@@ -471,7 +471,7 @@ fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
         ("no credit left", ALL_KEYS, Revision(2), 1),
     ];
     let works = cases.map(|(case, request, from, credit)| {
-        let mut world = World::new(1);
+        let mut world = Harness::new(1);
         world.watches.add(&world.service, (ConnectionId(0), 0), Caller::ANONYMOUS, &request, from, credit).unwrap();
         let [.., last_work] = [(); 10].map(|()| {
             world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
@@ -485,20 +485,20 @@ fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
 
 #[test]
 fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     for (tag, keys) in (0..1000).zip([b"ab", b"bc"].iter().cycle()) {
         let id = (ConnectionId(0), tag);
         let request = Bytes::from_static(*keys);
         world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
     }
-    let run_iteration = |world: &mut World| {
+    let run_iteration = |world: &mut Harness| {
         world.now = world.now + Nanos::millis(1);
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, world.now, true, Nanos::secs(1), &mut Vec::new());
         world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
         (world.service.checks.get(), world.watches.watches.len())
     };
-    let write = |world: &mut World| world.service.write([(vec![b'a'], Vec::new())]);
+    let write = |world: &mut Harness| world.service.write([(vec![b'a'], Vec::new())]);
     for _ in 0..10 {
         write(&mut world);
         assert_eq!(run_iteration(&mut world), (1000, 1000));
@@ -517,7 +517,7 @@ fn permissions_are_checked_neither_for_each_event_nor_for_each_change_of_a_serie
 
 #[test]
 fn a_watch_that_stays_behind_leaves_the_index_until_it_is_served() {
-    let mut world = World::new(1);
+    let mut world = Harness::new(1);
     let id = (ConnectionId(0), 0);
     world.watches.add(&world.service, id, Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20).unwrap();
     for _ in 0..2 {

@@ -63,7 +63,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PromiseReply {
     /// The chunks that have arrived so far cover all of the member's entries below this index.
-    pub covered: Index,
+    pub covered_until: Index,
     /// One past the last index at which the member holds anything.
     pub end: Index,
     /// The member has compacted everything up to and including this index.
@@ -77,25 +77,25 @@ pub struct PromiseReply {
     pub has_lost_state: bool,
     pub entries: BTreeMap<Index, PromiseEntry>,
     /// Whether all chunks have arrived.
-    pub complete: bool,
+    pub is_complete: bool,
 }
 
 impl PromiseReply {
     /// Adds the next chunk, which must begin where the previous one ended.
     pub(super) fn add(&mut self, chunk: Promise) -> Result<(), Ignored> {
-        if self.complete || chunk.from != self.covered {
+        if self.is_complete || chunk.from != self.covered_until {
             return Err(Ignored::Duplicate);
         }
         if chunk.to < chunk.from || chunk.entries.iter().any(|entry| !(chunk.from..chunk.to).contains(&entry.index)) {
             return Err(Ignored::OutOfRange);
         }
-        self.covered = chunk.to;
+        self.covered_until = chunk.to;
         self.end = self.end.max(chunk.end);
         self.commit_index = self.commit_index.max(chunk.commit_index);
         self.compacted_through = self.compacted_through.max(chunk.compacted_through);
         self.lost_through = self.lost_through.max(chunk.lost_through);
         self.entries.extend(chunk.entries.into_iter().map(|entry| (entry.index, entry)));
-        self.complete = self.covered >= self.end;
+        self.is_complete = self.covered_until >= self.end;
         Ok(())
     }
 }
@@ -162,7 +162,7 @@ pub fn pick(
     fetched: Option<&Batch>,
 ) -> Decision {
     let complete_replies =
-        || replies.iter().filter(|(node, reply)| reply.complete && quorums.members().contains(**node));
+        || replies.iter().filter(|(node, reply)| reply.is_complete && quorums.members().contains(**node));
     let entries: Vec<(NodeId, &PromiseEntry)> =
         complete_replies().filter_map(|(node, reply)| Some((*node, reply.entries.get(&k)?))).collect();
     let holders = |digest| -> NodeSet {
@@ -195,7 +195,7 @@ pub fn pick(
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
-    let silent = silent_members(quorums, replies);
+    let silent = voters_without_reply(quorums, replies);
     let mut hiding = silent;
     for (node, reply) in complete_replies() {
         let entry = reply.entries.get(&k);
@@ -231,19 +231,19 @@ pub fn rules_out_later_entries(
 ) -> bool {
     let fully_reported: NodeSet = replies
         .iter()
-        .filter(|(_, reply)| reply.complete && reply.lost_through <= reply.end.minus(1))
+        .filter(|(_, reply)| reply.is_complete && reply.lost_through <= reply.end.minus(1))
         .map(|(node, _)| *node)
         .collect();
     required.are_present(
         quorums,
         quorums.members().difference(fully_reported),
-        !silent_members(quorums, replies).is_empty(),
+        !voters_without_reply(quorums, replies).is_empty(),
     )
 }
 
 /// The voters without a complete reply. A reader (a non-voting member) is in no quorum, so no election waits for it.
-fn silent_members(quorums: &QuorumSystem, replies: &BTreeMap<NodeId, PromiseReply>) -> NodeSet {
-    quorums.voters().difference(replies.iter().filter(|(_, reply)| reply.complete).map(|(node, _)| *node).collect())
+fn voters_without_reply(quorums: &QuorumSystem, replies: &BTreeMap<NodeId, PromiseReply>) -> NodeSet {
+    quorums.voters().difference(replies.iter().filter(|(_, reply)| reply.is_complete).map(|(node, _)| *node).collect())
 }
 
 #[cfg(test)]

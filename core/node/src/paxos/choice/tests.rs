@@ -19,8 +19,8 @@ fn batch(round: u64) -> Batch {
     Batch::start(round)
 }
 
-fn empty() -> PromiseReply {
-    PromiseReply { complete: true, ..PromiseReply::default() }
+fn empty_reply() -> PromiseReply {
+    PromiseReply { is_complete: true, ..PromiseReply::default() }
 }
 
 /// A reply with an entry at `K`, which `fill` populates.
@@ -28,15 +28,15 @@ fn reply_with_entry(fill: impl FnOnce(&mut PromiseEntry)) -> PromiseReply {
     let mut entry =
         PromiseEntry { index: K, accepted: None, omitted: None, committed: false, unknown: None, certain: false };
     fill(&mut entry);
-    PromiseReply { entries: [(K, entry)].into(), ..empty() }
+    PromiseReply { entries: [(K, entry)].into(), ..empty_reply() }
 }
 
-fn accepted(round: u64) -> PromiseReply {
+fn accepted_reply(round: u64) -> PromiseReply {
     reply_with_entry(|entry| entry.accepted = Some((view(round), batch(round))))
 }
 
 /// A reply with an unreadable record. Its header has the view of `round` and the digest of `batch(batch_round)`.
-fn unknown(round: u64, batch_round: u64, committed: bool) -> PromiseReply {
+fn unreadable_reply(round: u64, batch_round: u64, committed: bool) -> PromiseReply {
     reply_with_entry(|entry| {
         entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed })
     })
@@ -52,68 +52,80 @@ fn decision<const N: usize>(replies: [PromiseReply; N]) -> Decision {
 
 #[test]
 fn committed_batch_wins_or_else_the_batch_of_the_highest_view() {
-    assert_eq!(decision([empty(), empty()]), Decision::Propose(Batch::noop()));
-    assert_eq!(decision([accepted(2), accepted(1)]), Decision::Propose(batch(2)));
+    assert_eq!(decision([empty_reply(), empty_reply()]), Decision::Propose(Batch::noop()));
+    assert_eq!(decision([accepted_reply(2), accepted_reply(1)]), Decision::Propose(batch(2)));
     let committed = reply_with_entry(|entry| {
         entry.accepted = Some((view(1), batch(1)));
         entry.committed = true;
     });
-    assert_eq!(decision([accepted(2), committed]), Decision::Committed(batch(1)));
+    assert_eq!(decision([accepted_reply(2), committed]), Decision::Committed(batch(1)));
 }
 
 #[test]
 fn only_complete_responses_of_members_count() {
-    let partial = PromiseReply { complete: false, ..empty() };
-    assert_eq!(decision([empty(), partial.clone()]), Decision::Wait);
-    assert_eq!(decision([empty(), empty(), partial.clone(), accepted(1)]), Decision::Propose(Batch::noop()));
+    let partial = PromiseReply { is_complete: false, ..empty_reply() };
+    assert_eq!(decision([empty_reply(), partial.clone()]), Decision::Wait);
+    assert_eq!(
+        decision([empty_reply(), empty_reply(), partial.clone(), accepted_reply(1)]),
+        Decision::Propose(Batch::noop())
+    );
     for (second, is_ruled_out) in
-        [(empty(), true), (partial, false), (PromiseReply { lost_through: Index::MAX, ..empty() }, false)]
+        [(empty_reply(), true), (partial, false), (PromiseReply { lost_through: Index::MAX, ..empty_reply() }, false)]
     {
-        assert_eq!(rules_out_later_entries(&quorums(), Phase1Quorum, &by_member([empty(), second])), is_ruled_out);
+        assert_eq!(
+            rules_out_later_entries(&quorums(), Phase1Quorum, &by_member([empty_reply(), second])),
+            is_ruled_out
+        );
     }
 }
 
 #[test]
 fn chosen_index_is_never_filled_with_a_noop() {
-    assert_eq!(decision([empty(), PromiseReply { commit_index: K, ..empty() }]), Decision::Wait);
+    assert_eq!(decision([empty_reply(), PromiseReply { commit_index: K, ..empty_reply() }]), Decision::Wait);
     assert_eq!(
-        decision([empty(), empty(), PromiseReply { compacted_through: K, ..empty() }]),
+        decision([empty_reply(), empty_reply(), PromiseReply { compacted_through: K, ..empty_reply() }]),
         Decision::Install(NodeId(2))
     );
-    let when_known_chosen = |first| pick(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
-    assert_eq!(when_known_chosen(empty()), Decision::Wait);
-    assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
+    let when_known_chosen = |first| pick(K, &quorums(), Phase1Quorum, K, &by_member([first, empty_reply()]), None);
+    assert_eq!(when_known_chosen(empty_reply()), Decision::Wait);
+    assert_eq!(when_known_chosen(accepted_reply(1)), Decision::Committed(batch(1)));
 }
 
 #[test]
 fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
     for (second, expected) in [
-        (unknown(3, 3, false), Decision::Wait),
-        (unknown(2, 3, false), Decision::Propose(batch(2))),
-        (PromiseReply { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
+        (unreadable_reply(3, 3, false), Decision::Wait),
+        (unreadable_reply(2, 3, false), Decision::Propose(batch(2))),
+        (PromiseReply { lost_through: Index::MAX, ..accepted_reply(1) }, Decision::Wait),
         (
             PromiseReply { lost_through: Index::MAX, ..reply_with_entry(|entry| entry.certain = true) },
             Decision::Propose(batch(2)),
         ),
-        (PromiseReply { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
-        (PromiseReply { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
+        (PromiseReply { compacted_through: K, ..empty_reply() }, Decision::Install(NodeId(1))),
+        (PromiseReply { compacted_through: K.minus(1), ..empty_reply() }, Decision::Propose(batch(2))),
     ] {
-        assert_eq!(decision([accepted(2), second.clone()]), expected, "{second:?}");
-        assert_eq!(decision([accepted(2), second, empty()]), Decision::Propose(batch(2)));
+        assert_eq!(decision([accepted_reply(2), second.clone()]), expected, "{second:?}");
+        assert_eq!(decision([accepted_reply(2), second, empty_reply()]), Decision::Propose(batch(2)));
     }
 }
 
 #[test]
 fn unreadable_record_counts_if_another_member_holds_its_batch() {
-    assert_eq!(decision([accepted(1), accepted(2), unknown(3, 1, false)]), Decision::Propose(batch(1)));
-    assert_eq!(decision([accepted(1), accepted(2), unknown(1, 1, true)]), Decision::Committed(batch(1)));
-    assert_eq!(decision([empty(), accepted(2), unknown(1, 1, true)]), Decision::Wait);
+    assert_eq!(
+        decision([accepted_reply(1), accepted_reply(2), unreadable_reply(3, 1, false)]),
+        Decision::Propose(batch(1))
+    );
+    assert_eq!(
+        decision([accepted_reply(1), accepted_reply(2), unreadable_reply(1, 1, true)]),
+        Decision::Committed(batch(1))
+    );
+    assert_eq!(decision([empty_reply(), accepted_reply(2), unreadable_reply(1, 1, true)]), Decision::Wait);
 }
 
 #[test]
 fn omitted_batch_is_fetched_from_its_holders() {
     let replies =
-        by_member([accepted(1), reply_with_entry(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
+        by_member([accepted_reply(1), reply_with_entry(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
     let with_fetched = |round| pick(K, &quorums(), Phase1Quorum, Index::ZERO, &replies, Some(&batch(round)));
     assert_eq!(with_fetched(3), Decision::Fetch(batch(2).digest(), NodeSet::only(NodeId(1))));
     assert_eq!(with_fetched(2), Decision::Propose(batch(2)));
@@ -122,8 +134,11 @@ fn omitted_batch_is_fetched_from_its_holders() {
 #[test]
 fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..4).map(NodeId).collect()).unwrap();
-    let replies =
-        by_member([accepted(1), empty(), PromiseReply { compacted_through: K, lost_through: Index::MAX, ..empty() }]);
+    let replies = by_member([
+        accepted_reply(1),
+        empty_reply(),
+        PromiseReply { compacted_through: K, lost_through: Index::MAX, ..empty_reply() },
+    ]);
     for (required, decision, is_ruled_out) in [
         (OneOfEachPhase2Quorum, Decision::Propose(batch(1)), true),
         (Phase1Quorum, Decision::Install(NodeId(2)), false),
@@ -136,12 +151,13 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
 #[test]
 fn one_intact_member_of_two_suffices_if_both_have_replied() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
-    let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
+    let replies = by_member([accepted_reply(1), PromiseReply { lost_through: Index::MAX, ..empty_reply() }]);
     assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));
     assert!(rules_out_later_entries(&quorums, Phase1Quorum, &replies));
-    assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted(1)])));
+    assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted_reply(1)])));
     for (has_lost_state, decision) in [(false, Decision::Install(NodeId(1))), (true, Decision::Committed(batch(1)))] {
-        let replies = by_member([accepted(1), PromiseReply { compacted_through: K, has_lost_state, ..empty() }]);
+        let replies =
+            by_member([accepted_reply(1), PromiseReply { compacted_through: K, has_lost_state, ..empty_reply() }]);
         assert_eq!(pick(K, &quorums, Phase1Quorum, K, &replies, None), decision);
     }
 }
@@ -151,7 +167,7 @@ fn a_silent_reader_does_not_delay_an_election() {
     let members = (0..3).map(NodeId).collect();
     let reader = NodeSet::default().with(NodeId(2));
     let quorums = QuorumSystem::with_readers(&QuorumSpec::Majority, members, reader).unwrap();
-    let replies = by_member([accepted(1), PromiseReply { lost_through: Index::MAX, ..empty() }]);
+    let replies = by_member([accepted_reply(1), PromiseReply { lost_through: Index::MAX, ..empty_reply() }]);
     assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &replies, None), Decision::Propose(batch(1)));
     assert!(rules_out_later_entries(&quorums, Phase1Quorum, &replies));
 }
@@ -168,9 +184,9 @@ fn reply_skips_no_chunk_and_keeps_the_losses_that_each_reports() {
         lost_through: Index(lost_through),
         entries: Vec::new(),
     };
-    let mut reply = PromiseReply { covered: Index(1), ..PromiseReply::default() };
+    let mut reply = PromiseReply { covered_until: Index(1), ..PromiseReply::default() };
     // The member repairs and compacts its log between the two chunks.
     let results = [chunk(3, 4, 0), chunk(1, 0, 2), chunk(3, 4, 0)].map(|chunk| reply.add(chunk));
     assert_eq!(results, [Err(Ignored::Duplicate), Ok(()), Ok(())]);
-    assert_eq!((reply.complete, reply.compacted_through, reply.lost_through), (true, Index(4), Index(2)));
+    assert_eq!((reply.is_complete, reply.compacted_through, reply.lost_through), (true, Index(4), Index(2)));
 }

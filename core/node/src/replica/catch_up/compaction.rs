@@ -15,15 +15,15 @@ pub(super) struct Compaction {
     client_served_at: Option<Time>,
     /// The number of snapshot downloads that clients have begun and not finished. A wrong count is harmless: at worst
     /// it delays or restarts a backup.
-    client_copies: u32,
+    client_downloads: u32,
     /// When a peer last requested an evicted batch.
     pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     requested_index: Index,
     /// The value of `Log::bytes_added` when the latest snapshot began, whether or not that snapshot is durable yet.
-    bytes_added_at_latest: u64,
+    bytes_at_latest_snapshot: u64,
     /// The value of `Log::bytes_added` when the latest durable snapshot began.
-    bytes_added_at_durable: u64,
+    bytes_at_durable_snapshot: u64,
     /// Everything up to this index is in a durable snapshot.
     durable_index: Index,
     /// The log is to be compacted up to this index.
@@ -38,25 +38,28 @@ impl CatchUp {
 
     /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
     pub fn pin_snapshot(&mut self, member: &Member, now: Time, is_first_block: bool) {
-        let copies =
-            if is_recent(member, self.compaction.client_served_at, now) { self.compaction.client_copies } else { 0 };
-        self.compaction.client_copies = copies.saturating_add(is_first_block.into()).max(1);
+        let copies = if is_transfer_recent(member, self.compaction.client_served_at, now) {
+            self.compaction.client_downloads
+        } else {
+            0
+        };
+        self.compaction.client_downloads = copies.saturating_add(is_first_block.into()).max(1);
         self.compaction.client_served_at = Some(now);
     }
 
     /// Records that a client has received the last block of the snapshot.
     pub fn unpin_snapshot(&mut self) {
-        self.compaction.client_copies = self.compaction.client_copies.saturating_sub(1);
+        self.compaction.client_downloads = self.compaction.client_downloads.saturating_sub(1);
     }
 
     /// Whether a snapshot of the state at `applied` is due. `state_bytes` is the current size of that state.
     #[inline]
-    pub fn snapshot_is_due(&self, context: &StepContext, member: &Member, applied: Index, state_bytes: u64) -> bool {
+    pub fn is_snapshot_due(&self, context: &StepContext, member: &Member, applied: Index, state_bytes: u64) -> bool {
         let journal = &context.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
             && !member.paxos.has_lost_state()
-            && journal.partial_index().is_none()
+            && journal.partial_snapshot_index().is_none()
             && applied > newest
             && (self.wants_snapshot(member, context.now, newest, length, applied, state_bytes)
                 || self.needs_disk_space(context, member, applied))
@@ -66,25 +69,25 @@ impl CatchUp {
     /// threshold is all of the space.
     fn needs_disk_space(&self, context: &StepContext, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
-        let is_copied = self.is_pinned(member) || self.is_client_copying(member, context.now);
+        let is_copied = self.is_snapshot_pinned(member) || self.is_client_downloading(member, context.now);
         context.journal.log_bytes() >= if is_copied { limit } else { limit / 2 }
             && context.journal.can_shorten_log(applied)
     }
 
     /// Whether the snapshot and the log are being retained for a peer that is catching up. That ends once the extra log
     /// entries no longer fit into the spare memory.
-    fn is_pinned(&self, member: &Member) -> bool {
+    fn is_snapshot_pinned(&self, member: &Member) -> bool {
         self.retention.has_pin()
-            && member.log().len().saturating_sub(member.options.length) < spare_bytes(member) / ENTRY_BYTES
+            && member.log().len().saturating_sub(member.options.length) < spare_memory_bytes(member) / ENTRY_BYTES
     }
 
-    fn is_client_copying(&self, member: &Member, now: Time) -> bool {
-        self.compaction.client_copies > 0 && is_recent(member, self.compaction.client_served_at, now)
+    fn is_client_downloading(&self, member: &Member, now: Time) -> bool {
+        self.compaction.client_downloads > 0 && is_transfer_recent(member, self.compaction.client_served_at, now)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
     pub fn begin_snapshot(&mut self, member: &Member) {
-        self.compaction.bytes_added_at_latest = member.log().bytes_added();
+        self.compaction.bytes_at_latest_snapshot = member.log().bytes_added();
     }
 
     fn wants_snapshot(
@@ -102,24 +105,24 @@ impl CatchUp {
             && applied.0 - applied.0 % interval > snapshot_index.0
             && snapshot_bytes <= member.options.limits.large_snapshot_bytes as u64;
         let growth_threshold = member.options.snapshot_growth;
-        let log_growth = member.log().bytes_added() - self.compaction.bytes_added_at_durable;
+        let log_growth = member.log().bytes_added() - self.compaction.bytes_at_durable_snapshot;
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
         // and frees little space, because most of the log is live data.
         let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
         let by_growth = growth_threshold > 0
             && log_growth >= growth_threshold.max(snapshot_bytes)
-            && log_growth >= self.deferred_growth(member, now, next_snapshot_bytes);
+            && log_growth >= self.log_growth_allowance(member, now, next_snapshot_bytes);
         let by_request = snapshot_index < self.compaction.requested_index && self.compaction.requested_index <= applied;
         let is_needed = by_request || snapshot_index < member.log().base();
         // While a peer is catching up, keep the intact snapshot. A snapshot that a repair or a backup needs is
         // postponed only while the peer fetches blocks, not while it fetches the log after them.
-        if snapshot_bytes > 0 && self.is_pinned(member) && (self.retention.is_sending_blocks() || !is_needed) {
+        if snapshot_bytes > 0 && self.is_snapshot_pinned(member) && (self.retention.is_sending_blocks() || !is_needed) {
             return false;
         }
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
         is_log_half_full(member) && !self.wants_compaction(member)
-            || !self.is_client_copying(member, now) && (by_count || by_growth || is_needed)
+            || !self.is_client_downloading(member, now) && (by_count || by_growth || is_needed)
     }
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
@@ -127,9 +130,9 @@ impl CatchUp {
     /// The snapshot is deferred longest while a peer is down or catching up. Taking a snapshot deletes the evicted
     /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
     /// behind, each member has a different threshold, so that the members do not all write at once.
-    fn deferred_growth(&self, member: &Member, now: Time, length: u64) -> u64 {
-        let is_peer_behind = member.others().difference(member.reachable()) != NodeSet::EMPTY
-            || is_recent(member, self.compaction.evicted_served_at, now);
+    fn log_growth_allowance(&self, member: &Member, now: Time, length: u64) -> u64 {
+        let is_peer_behind = member.other_members().difference(member.reachable()) != NodeSet::EMPTY
+            || is_transfer_recent(member, self.compaction.evicted_served_at, now);
         let rank = member.members().iter().position(|id| id == member.id).unwrap_or(0) as u64;
         match length {
             _ if length <= member.options.limits.large_snapshot_bytes as u64 => 0,
@@ -146,7 +149,7 @@ impl CatchUp {
 
     /// The number of entries and bytes in the log, excluding those that were retained only for a peer.
     pub fn log_usage(&self, member: &Member) -> (u64, u64) {
-        let (entries, bytes) = self.retention.exempt;
+        let (entries, bytes) = self.retention.pinned_usage;
         (member.log().len().saturating_sub(entries), member.log().bytes().saturating_sub(bytes))
     }
 
@@ -155,7 +158,7 @@ impl CatchUp {
     /// peer which is slightly behind does not need a snapshot. Evicted batches are not kept, because the snapshot has
     /// replaced the journal segments that held them.
     pub fn compact_to(&mut self, member: &Member, index: Index) {
-        self.compaction.bytes_added_at_durable = self.compaction.bytes_added_at_latest;
+        self.compaction.bytes_at_durable_snapshot = self.compaction.bytes_at_latest_snapshot;
         let previous_snapshot_index = core::mem::replace(&mut self.compaction.durable_index, index);
         let unneeded = previous_snapshot_index.min(self.retention.fetched_through());
         let to = if is_log_half_full(member) { index } else { unneeded.max(member.log().last_evicted().min(index)) };
@@ -185,8 +188,8 @@ impl Replica {
         let bytes = self.member.log().bytes();
         // Entries that are retained for a snapshot transfer do not count towards the limit of the log. That also
         // applies to the receiver of the snapshot, because it fetches the same long log and may become the next leader.
-        if self.catch_up.is_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
-            self.catch_up.retention.exempt = (
+        if self.catch_up.is_snapshot_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
+            self.catch_up.retention.pinned_usage = (
                 entries.saturating_sub(self.member.options.length / 2),
                 bytes.saturating_sub(self.member.options.length_bytes / 2),
             );
@@ -194,8 +197,8 @@ impl Replica {
         if self.catch_up.wants_compaction(&self.member) {
             let last = self.member.log().base().plus(self.member.options.limits.compact_entries as u64);
             self.member.paxos.compact(self.catch_up.compaction.compact_to.min(last));
-            context.at_limit(Limit::CompactEntries, self.catch_up.wants_compaction(&self.member));
-            let exempt = &mut self.catch_up.retention.exempt;
+            context.report_if_at_limit(Limit::CompactEntries, self.catch_up.wants_compaction(&self.member));
+            let exempt = &mut self.catch_up.retention.pinned_usage;
             exempt.0 = exempt.0.saturating_sub(entries - self.member.log().len());
             exempt.1 = exempt.1.saturating_sub(bytes - self.member.log().bytes());
         }
@@ -227,12 +230,12 @@ pub(super) fn capacity_for_gap(context: &StepContext, member: &Member) -> usize 
 
 /// The memory that is reserved for a second copy of the state. It is unused while no snapshot is being taken or
 /// received.
-pub(super) fn spare_bytes(member: &Member) -> u64 {
+pub(super) fn spare_memory_bytes(member: &Member) -> u64 {
     member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
 }
 
 /// Whether a transfer still counts as in progress. `requested_at` is the time of its latest request.
-pub(super) fn is_recent(member: &Member, requested_at: Option<Time>, now: Time) -> bool {
+pub(super) fn is_transfer_recent(member: &Member, requested_at: Option<Time>, now: Time) -> bool {
     requested_at.is_some_and(|requested_at| now.since(requested_at) < member.timeout().times(SILENCE_TIMEOUTS))
 }
 

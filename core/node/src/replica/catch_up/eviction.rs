@@ -35,7 +35,7 @@
 
 use super::{
     CatchUp,
-    compaction::{is_gap_too_large, spare_bytes},
+    compaction::{is_gap_too_large, spare_memory_bytes},
     fetch::{response_limits, send_entries},
 };
 use crate::{
@@ -79,7 +79,7 @@ impl CatchUp {
     }
 
     /// Whether the batch after the commit index can be read from this replica's own disk, instead of being fetched.
-    pub(super) fn can_reload(&self, member: &Member) -> bool {
+    pub(super) fn can_reload_spilled(&self, member: &Member) -> bool {
         is_committed_on_disk(member, member.commit_index().next())
             && !member.paxos.has_lost_state()
             && !self.fetches.has_reload_failed
@@ -88,9 +88,18 @@ impl CatchUp {
 
     /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
-    pub fn reload(&mut self, context: &mut StepContext, member: &Member, applied: Index) {
-        if applied == member.commit_index() && self.can_reload(member) && !self.is_reading_batches_for(member.id) {
-            self.read_evicted(context, member, member.id, (applied.next(), member.log().last()), BatchRequest::Reload);
+    pub fn reload_spilled(&mut self, context: &mut StepContext, member: &Member, applied: Index) {
+        if applied == member.commit_index()
+            && self.can_reload_spilled(member)
+            && !self.is_reading_batches_for(member.id)
+        {
+            self.read_evicted_batches(
+                context,
+                member,
+                member.id,
+                (applied.next(), member.log().last()),
+                BatchRequest::Reload,
+            );
         }
     }
 
@@ -98,7 +107,7 @@ impl CatchUp {
     /// the snapshot closes even a long gap. The empty entries of the gap use the memory that the option `length`
     /// reserves.
     #[inline]
-    pub(crate) fn gap_max(&self, member: &Member) -> usize {
+    pub(crate) fn log_gap_max(&self, member: &Member) -> usize {
         let free_entries =
             if self.is_snapshot_arriving() { member.options.length.saturating_sub(member.log().len()) } else { 0 };
         member.options.limits.log_gap_entries.max(free_entries.min(GAP_MAX) as usize)
@@ -110,7 +119,7 @@ impl CatchUp {
     #[inline]
     pub(crate) fn is_too_far_behind(&self, context: &StepContext, member: &Member, index: Index) -> bool {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
-        let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
+        let is_full = member.log().spilled_bytes() + excess >= spare_memory_bytes(member);
         is_full && index > member.commit_index().plus(2 * member.paxos.configuration().window())
             || is_gap_too_large(member, index)
                 && (!self.is_catching_up_by_snapshot() || context.journal.free_log_capacity() == 0)
@@ -121,7 +130,7 @@ impl CatchUp {
     }
 
     /// Starts to read evicted batches from `first` to at most `last`, to respond to a request of `peer`.
-    pub(super) fn read_evicted(
+    pub(super) fn read_evicted_batches(
         &mut self,
         context: &mut StepContext,
         member: &Member,
@@ -163,7 +172,7 @@ impl Replica {
             && let Some(location) =
                 context.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
-            context.at_limit(Limit::LogMemoryBytes, true);
+            context.report_if_at_limit(Limit::LogMemoryBytes, true);
             self.member.paxos.storage().evict(location);
         }
         let chosen = self.member.paxos.known_commit_index();
@@ -191,7 +200,7 @@ impl Replica {
                 self.after_commit(context);
             }
         }
-        self.conclude_promises(context);
+        self.try_become_leader(context);
         if let Some(leader) = self.member.followed_leader {
             self.catch_up.fetch_if_missing(context, &self.member, leader);
         }
@@ -199,7 +208,7 @@ impl Replica {
 
     /// Responds to the requests whose batches the disk has finished reading.
     #[inline]
-    pub fn send_evicted(&mut self, context: &mut StepContext) {
+    pub fn send_evicted_batches(&mut self, context: &mut StepContext) {
         while let Some((op, batches)) = context.journal.take_read_batches() {
             let read = self.catch_up.evicted_reads.extract_if(.., |read| read.op == op).next();
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");

@@ -16,7 +16,7 @@ use alloc::{boxed::Box, vec::Vec};
 pub(super) struct Fetch {
     /// The sequence number of this request.
     pub(super) counter: u64,
-    pub(super) at: Time,
+    pub(super) sent_at: Time,
     /// The last requested index.
     pub(super) to: Index,
     pub(super) chunks: u8,
@@ -49,5 +49,5 @@ pub(super) fn send_entries(
     let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
     assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
     let leading = member.paxos.answer_repair().map(Box::new);
-    context.send_to(to, PeerMessage::Entries { nonce, leading, entries });
+    context.send_to(to, PeerMessage::Entries { nonce, leader_state: leading, entries });
 }

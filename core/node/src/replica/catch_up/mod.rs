@@ -41,7 +41,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use compaction::{Compaction, capacity_for_gap};
 use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
 use fetch::{Fetch, response_limits, send_entries, transfer_bytes_max};
-use omitted::Omitted;
+use omitted::OmittedBatches;
 use peers::{fetch_sources, ring_rank};
 use probes::BulkTransfers;
 use retention::Retention;
@@ -49,7 +49,7 @@ use snapshot::{Snapshots, offer_snapshot};
 use sources::FetchSearch;
 
 /// How long the ring skips a member that was slow to report that it has nothing, in election timeouts.
-const SKIP_TIMEOUTS: u64 = 16;
+const SLOW_PEER_SKIP_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
 
@@ -62,7 +62,7 @@ pub(crate) struct CatchUp {
     /// Disk reads in progress for peers that have requested evicted batches.
     evicted_reads: Vec<PendingRead>,
     bulk_transfers: BulkTransfers,
-    omitted: Omitted,
+    omitted: OmittedBatches,
     /// Batches that this node has fetched as a candidate, because promises carried only their digests.
     fetched_batches: BTreeMap<Index, Batch>,
 }
@@ -73,19 +73,19 @@ pub(crate) struct Fetches {
     /// The outstanding request to each peer.
     outstanding: BTreeMap<NodeId, Fetch>,
     /// The peer whose response is expected and not overdue yet.
-    awaited: Option<NodeId>,
+    awaited_peer: Option<NodeId>,
     /// The number of chunks for the next request. `None` unless the last response had at least one full chunk.
     chunks: Option<usize>,
     /// Whether a spilled batch was unreadable since the last retry.
     has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
     counter: u64,
-    /// The [`ring_step`](peers::ring_step) of the last member that returned no entries. Reset to zero when a fetch
-    /// advances the commit index. See [`CatchUp::next_in_ring`].
+    /// The [`ring_distance`](peers::ring_distance) of the last member that returned no entries. Reset to zero when a
+    /// fetch advances the commit index. See [`CatchUp::next_fetch_source`].
     ring_position: u8,
     /// The time until which the ring skips each slow member. Without this, missing batches would pile up during each
     /// wait for that member, and the member that finally sends them all at once would overload its link.
-    skipped: BTreeMap<NodeId, Time>,
+    skipped_until: BTreeMap<NodeId, Time>,
     /// A response is overdue after this time or after the retry interval, whichever is longer. The value is twice the
     /// time that the last response took.
     fetch_timeout: Nanos,
@@ -95,15 +95,15 @@ pub(crate) struct Fetches {
 impl Fetches {
     /// Records the echo of a probe that was sent to `peer` at `sent_at`.
     fn record_latency(&mut self, peer: NodeId, sent_at: Time, now: Time) {
-        if let Some(fetch) = self.outstanding.get_mut(&peer).filter(|fetch| fetch.at == sent_at) {
+        if let Some(fetch) = self.outstanding.get_mut(&peer).filter(|fetch| fetch.sent_at == sent_at) {
             fetch.latency.get_or_insert(now.since(sent_at));
         }
     }
 
     /// Forgets the outstanding fetch from `peer`. Returns when it was sent.
     fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
-        self.awaited.take_if(|awaited| *awaited == peer);
-        self.outstanding.remove(&peer).map(|fetch| fetch.at)
+        self.awaited_peer.take_if(|awaited| *awaited == peer);
+        self.outstanding.remove(&peer).map(|fetch| fetch.sent_at)
     }
 }
 
@@ -117,12 +117,13 @@ impl CatchUp {
     pub(super) fn link_reset(&mut self, peer: NodeId) {
         self.bulk_transfers.remove(&peer);
         self.fetches.forget_fetch_from(peer);
-        self.fetches.search.faster.take_if(|faster| *faster == peer);
+        self.fetches.search.faster_peer.take_if(|faster| *faster == peer);
         self.snapshots.forget_sample(peer);
     }
 
     /// Requests missing chosen batches from `peer`, unless a request is in progress. In thrifty mode, where the leader
-    /// sends each proposal to only one quorum, the request may go to another member: see [`CatchUp::next_in_ring`].
+    /// sends each proposal to only one quorum, the request may go to another member: see
+    /// [`CatchUp::next_fetch_source`].
     pub(super) fn fetch_if_missing(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
         self.fetch_up_to(context, member, peer, member.paxos.highest_chosen());
     }
@@ -133,22 +134,23 @@ impl CatchUp {
         let needs_repair_target = member.paxos.needs_repair_target();
         let needs_fetch = last > member.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
-        if self.fetches.awaited.is_some()
+        if self.fetches.awaited_peer.is_some()
             || !needs_fetch
             || self.is_snapshot_arriving()
             || is_backlogged(context, member)
         {
             return;
         }
-        if self.lacks_omitted() || self.can_reload(member) {
+        if self.lacks_omitted_batches() || self.can_reload_spilled(member) {
             return;
         }
         let from = member.commit_index().next();
         let is_usable = |faster: &NodeId| !needs_repair_target && self.idle_sources(member).contains(*faster);
-        let faster = self.fetches.search.faster.filter(is_usable);
+        let faster = self.fetches.search.faster_peer.filter(is_usable);
         // It is worth fetching from a much faster peer even those batches that may be in flight from the leader.
         let bypasses_leader = faster.is_some() && faster != member.followed_leader;
-        let to = if bypasses_leader { last.max(from) } else { self.last_fetchable(context, member, last.max(from)) };
+        let to =
+            if bypasses_leader { last.max(from) } else { self.last_fetchable_index(context, member, last.max(from)) };
         if to < from {
             return;
         }
@@ -174,7 +176,7 @@ impl CatchUp {
         let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
         let peer = match faster {
             Some(faster) => faster,
-            None if uses_ring => self.next_in_ring(member, context.now).unwrap_or(peer),
+            None if uses_ring => self.next_fetch_source(member, context.now).unwrap_or(peer),
             None => peer,
         };
         if peer == member.id || self.fetches.outstanding.contains_key(&peer) {
@@ -184,8 +186,8 @@ impl CatchUp {
             // The probe shows how much of the response time is network latency. More chunks help only with that part.
             self.send_probe(context, member, peer);
         }
-        self.fetches.awaited = Some(peer);
-        self.fetches.search.record_goal(member, context.now, last);
+        self.fetches.awaited_peer = Some(peer);
+        self.fetches.search.record_target_index(member, context.now, last);
         context.emit_event(NodeEvent::Fetching { from, to });
         self.send_fetch(context, member, peer, to, chunks, None);
     }
@@ -201,7 +203,8 @@ impl CatchUp {
         source_time: Option<Nanos>,
     ) {
         let message = self.new_fetch(member, to, chunks);
-        let fetch = Fetch { counter: self.fetches.counter, at: context.now, to, chunks, source_time, latency: None };
+        let fetch =
+            Fetch { counter: self.fetches.counter, sent_at: context.now, to, chunks, source_time, latency: None };
         self.fetches.outstanding.insert(peer, fetch);
         context.send_to(peer, message);
     }
@@ -224,10 +227,10 @@ impl CatchUp {
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they fetch from each other:
     /// the leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing
     /// from the others eventually fetches from the leader.
-    fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
+    fn next_fetch_source(&mut self, member: &Member, now: Time) -> Option<NodeId> {
         let sources = self.idle_sources(member);
         let step = |node: &NodeId| ring_rank(member, *node);
-        let Fetches { skipped, ring_position, .. } = &mut self.fetches;
+        let Fetches { skipped_until: skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
         ahead.min_by_key(step).or_else(|| {
@@ -240,13 +243,14 @@ impl CatchUp {
     /// ring.
     fn advance_ring(&mut self, member: &Member, node: NodeId) {
         self.fetches.ring_position = ring_rank(member, node);
-        self.fetches.search.faster.take_if(|faster| *faster == node);
+        self.fetches.search.faster_peer.take_if(|faster| *faster == node);
     }
 
     /// Forgets the fetch from `peer` if a probe has shown that its response is lost. Returns whether it did.
     fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
-        let is_lost = self.fetches.outstanding.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
-        is_lost && self.fetches.awaited != Some(peer) && self.fetches.forget_fetch_from(peer).is_some()
+        let is_lost =
+            self.fetches.outstanding.get(&peer).is_some_and(|fetch| fetch.sent_at < self.drained_before(peer));
+        is_lost && self.fetches.awaited_peer != Some(peer) && self.fetches.forget_fetch_from(peer).is_some()
     }
 
     /// Completes the fetch to which `peer` has responded. Returns the response time.
@@ -258,17 +262,17 @@ impl CatchUp {
 
     /// Fetches from another member if a response is overdue, and probes the members whose responses are overdue.
     pub(super) fn retry_fetch(&mut self, context: &mut StepContext, member: &Member) {
-        if let Some(peer) = self.fetches.awaited
-            && let sent_at = self.fetches.outstanding[&peer].at
+        if let Some(peer) = self.fetches.awaited_peer
+            && let sent_at = self.fetches.outstanding[&peer].sent_at
             && context.now.since(sent_at) >= self.fetches.fetch_timeout.max(member.retry_interval())
             && !self.probe_if_in_flight(context, member, peer, sent_at)
         {
-            self.fetches.awaited = None;
+            self.fetches.awaited_peer = None;
             self.fetches.chunks = None;
             self.advance_ring(member, peer);
         }
-        for peer in member.links.known().iter() {
-            if self.fetches.outstanding.contains_key(&peer) && self.fetches.awaited != Some(peer) {
+        for peer in member.links.peers_with_valid_hello().iter() {
+            if self.fetches.outstanding.contains_key(&peer) && self.fetches.awaited_peer != Some(peer) {
                 self.probe_if_due(context, member, peer);
             }
         }
@@ -277,8 +281,8 @@ impl CatchUp {
         let leader = member.followed_leader.filter(|leader| {
             *leader != member.id && (needs_repair_target || self.idle_sources(member).contains(*leader))
         });
-        if self.fetches.awaited.is_none()
-            && let Some(peer) = leader.or_else(|| self.next_in_ring(member, context.now))
+        if self.fetches.awaited_peer.is_none()
+            && let Some(peer) = leader.or_else(|| self.next_fetch_source(member, context.now))
         {
             self.fetch_if_missing(context, member, peer);
         }
@@ -318,14 +322,14 @@ impl Replica {
         }
         if chunks == 0
             && first <= self.member.commit_index()
-            && !context.journal.lacks_storage()
+            && !context.journal.is_storage_unavailable()
             && !self.member.paxos.has_lost_state()
         {
             self.catch_up.request_snapshot(first);
             return offer_snapshot(context, &self.member, from);
         }
         if self.member.log().on_disk(first).is_some() && self.member.log().at(first).committed {
-            return self.catch_up.read_evicted(
+            return self.catch_up.read_evicted_batches(
                 context,
                 &self.member,
                 from,
@@ -338,8 +342,8 @@ impl Replica {
         let end = last.0.min(self.member.log().last().0);
         let (entries_max, bytes_max) = response_limits(&self.member, chunks);
         for (position, index) in (first.0..=end).enumerate() {
-            if context.at_limit(Limit::FetchEntries, position >= entries_max)
-                || context.at_limit(Limit::FetchBytes, bytes >= bytes_max)
+            if context.report_if_at_limit(Limit::FetchEntries, position >= entries_max)
+                || context.report_if_at_limit(Limit::FetchBytes, bytes >= bytes_max)
             {
                 break;
             }
@@ -359,7 +363,7 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<FetchedBatch>,
     ) {
-        let Fetches { outstanding, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
+        let Fetches { outstanding, awaited_peer: awaited, fetch_timeout, .. } = &self.catch_up.fetches;
         let Some(fetch) = outstanding.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
         else {
             return context.ignore(Ignored::Unsolicited);
@@ -381,7 +385,7 @@ impl Replica {
             let index = entry.index();
             let was_committed = index <= old_commit_index || self.member.log().committed(index).is_some();
             if self.member.log().is_within_gap(index, self.member.options.limits.log_gap_entries)
-                && let Err(Diverged) = self.member.paxos.fetch(context, entry)
+                && let Err(Diverged) = self.member.paxos.commit_fetched(context, entry)
             {
                 if self.member.is_accepted_voter(from) {
                     self.retire(Quarantine::Forked);
@@ -400,18 +404,21 @@ impl Replica {
         }
         self.after_commit(context);
         if self.member.commit_index() > old_commit_index {
-            self.catch_up.fetches.awaited = None;
+            self.catch_up.fetches.awaited_peer = None;
             self.catch_up.fetches.ring_position = 0;
             self.catch_up.adapt_fetch_size(&self.member, &entries, round_trip, latency);
             self.fetch_rest_of_epoch(context, from);
             self.catch_up.fetch_if_missing(context, &self.member, from);
-            self.conclude_promises(context);
+            self.try_become_leader(context);
         } else {
             if was_awaited {
                 self.catch_up.advance_ring(&self.member, from);
             }
             if round_trip > expected.max(self.member.options.heartbeat) {
-                self.catch_up.fetches.skipped.insert(from, context.now + self.member.timeout().times(SKIP_TIMEOUTS));
+                self.catch_up
+                    .fetches
+                    .skipped_until
+                    .insert(from, context.now + self.member.timeout().times(SLOW_PEER_SKIP_TIMEOUTS));
             }
         }
     }

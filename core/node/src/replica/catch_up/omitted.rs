@@ -16,7 +16,7 @@
 //! holder that has crashed, or has compacted its log since its promise, does not respond and counts as the slowest. A
 //! response causes at most one new request, and only if it contains a missing batch.
 
-use super::{CatchUp, eviction::BatchRequest, peers::next_after};
+use super::{CatchUp, eviction::BatchRequest, peers::next_peer_after};
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, View},
@@ -24,31 +24,31 @@ use crate::{
     limits::Limit,
     message::PeerMessage,
     paxos::Wanted,
-    replica::{Replica, election::timer::Evidence, member::Member, step_context::StepContext},
+    replica::{Replica, election::timer::ElectionEvent, member::Member, step_context::StepContext},
     time::{Nanos, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
 /// The batches that a candidate lacks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Omitted {
+pub(crate) struct OmittedBatches {
     wanted: Wanted,
     /// The member that was sent the last request, and when. `None` once a missing batch has arrived.
     pending: Option<(NodeId, Time)>,
-    last_requests: BTreeMap<NodeId, Request>,
+    last_requests: BTreeMap<NodeId, RequestState>,
 }
 
 /// The state of the last request to a peer.
 #[derive(Clone, Copy, Debug)]
-enum Request {
+enum RequestState {
     SentAt(Time),
     RespondedIn(Nanos),
 }
 
-impl Omitted {
+impl OmittedBatches {
     /// The sort key for choosing a holder: the lowest is tried first. A reader comes after the voters that respond, so
     /// that a slow reader delays no election.
-    fn rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Nanos) {
+    fn holder_rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Nanos) {
         let latency = self.expected_latency(peer);
         (latency == Nanos::FOREVER, member.quorums().readers().contains(peer), latency)
     }
@@ -57,15 +57,15 @@ impl Omitted {
     fn expected_latency(&self, peer: NodeId) -> Nanos {
         match self.last_requests.get(&peer) {
             None => Nanos::ZERO,
-            Some(Request::RespondedIn(latency)) => *latency,
-            Some(Request::SentAt(_)) => Nanos::FOREVER,
+            Some(RequestState::RespondedIn(latency)) => *latency,
+            Some(RequestState::SentAt(_)) => Nanos::FOREVER,
         }
     }
 }
 
 impl CatchUp {
     pub(crate) fn candidacy_ended(&mut self) {
-        self.omitted = Omitted::default();
+        self.omitted = OmittedBatches::default();
     }
 
     #[inline]
@@ -79,7 +79,7 @@ impl CatchUp {
         &self.fetched_batches
     }
 
-    pub(super) fn lacks_omitted(&self) -> bool {
+    pub(super) fn lacks_omitted_batches(&self) -> bool {
         !self.omitted.wanted.is_empty()
     }
 
@@ -88,21 +88,21 @@ impl CatchUp {
     }
 
     /// Fetches the decided batches that this candidate lacks.
-    pub(crate) fn fetch_omitted(&mut self, context: &mut StepContext, member: &Member, wanted: Wanted) {
+    pub(crate) fn fetch_omitted_batches(&mut self, context: &mut StepContext, member: &Member, wanted: Wanted) {
         self.omitted.wanted = wanted;
         if self.omitted.pending.is_none() {
-            self.request_omitted(context, member);
+            self.request_omitted_batches(context, member);
         }
     }
 
     /// Sends a request to the fastest holder of the first missing batch, or to the next holder if a request has timed
     /// out. Of the first `promise_entries` missing batches, the request lists those that this peer holds.
-    fn request_omitted(&mut self, context: &mut StepContext, member: &Member) {
+    fn request_omitted_batches(&mut self, context: &mut StepContext, member: &Member) {
         let view = member.promised();
         let omitted = &mut self.omitted;
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
-            Some((silent, _)) => next_after(*holders, Some(silent)),
-            None => holders.iter().min_by_key(|peer| omitted.rank(member, *peer)),
+            Some((silent, _)) => next_peer_after(*holders, Some(silent)),
+            None => holders.iter().min_by_key(|peer| omitted.holder_rank(member, *peer)),
         }) else {
             return;
         };
@@ -110,10 +110,10 @@ impl CatchUp {
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, context.now));
-        omitted.last_requests.insert(peer, Request::SentAt(context.now));
+        omitted.last_requests.insert(peer, RequestState::SentAt(context.now));
         if peer == member.id {
             // This member holds the batch itself, but has spilled it to disk.
-            return self.read_evicted(
+            return self.read_evicted_batches(
                 context,
                 member,
                 peer,
@@ -126,14 +126,14 @@ impl CatchUp {
 
     /// Retries a request whose response is lost. Until the retry is due, the candidate sends all members an empty
     /// request, to show that it is alive.
-    pub(crate) fn retry_omitted(&mut self, context: &mut StepContext, member: &Member) {
+    pub(crate) fn retry_omitted_batches(&mut self, context: &mut StepContext, member: &Member) {
         let Some((peer, sent_at)) = self.omitted.pending else { return };
         if context.now.since(sent_at) >= member.retry_interval()
             && !self.probe_if_in_flight(context, member, peer, sent_at)
         {
-            return self.request_omitted(context, member);
+            return self.request_omitted_batches(context, member);
         }
-        context.send(member.others(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
+        context.send(member.other_members(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
     }
 }
 
@@ -145,8 +145,8 @@ impl Replica {
             return context.ignore(Ignored::Unsolicited);
         }
         let omitted = &mut self.catch_up.omitted;
-        if let Some(&Request::SentAt(sent_at)) = omitted.last_requests.get(&from) {
-            omitted.last_requests.insert(from, Request::RespondedIn(context.now.since(sent_at)));
+        if let Some(&RequestState::SentAt(sent_at)) = omitted.last_requests.get(&from) {
+            omitted.last_requests.insert(from, RequestState::RespondedIn(context.now.since(sent_at)));
         }
         let wanted_before = omitted.wanted.len();
         for (index, batch) in batches {
@@ -161,11 +161,11 @@ impl Replica {
         let is_complete = omitted.wanted.is_empty();
         // A late response also ends the wait, because the peer that was tried in the meantime may never respond.
         omitted.pending = None;
-        self.election.observe(context, Evidence::CandidacyAdvanced);
+        self.election.observe(context, ElectionEvent::CandidacyAdvanced);
         if is_complete {
-            self.conclude_promises(context);
+            self.try_become_leader(context);
         } else {
-            self.catch_up.request_omitted(context, &self.member);
+            self.catch_up.request_omitted_batches(context, &self.member);
         }
     }
 
@@ -184,16 +184,22 @@ impl Replica {
         if view != self.member.promised() {
             return context.ignore(Ignored::OldView);
         }
-        self.election.observe(context, Evidence::CandidacyAdvanced);
+        self.election.observe(context, ElectionEvent::CandidacyAdvanced);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
             && self.member.log().on_disk(first).is_some()
         {
-            return self.catch_up.read_evicted(context, &self.member, from, (first, last), BatchRequest::Omitted);
+            return self.catch_up.read_evicted_batches(
+                context,
+                &self.member,
+                from,
+                (first, last),
+                BatchRequest::Omitted,
+            );
         }
         let mut batches = Vec::new();
         let mut bytes = 0;
         for &(index, digest) in wanted.iter().take(self.member.options.limits.promise_entries) {
-            if context.at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
+            if context.report_if_at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
                 break;
             }
             if let Some(batch) = self.member.log().find(index, digest) {

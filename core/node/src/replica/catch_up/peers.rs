@@ -12,7 +12,7 @@ pub(super) fn fetch_sources(member: &Member) -> NodeSet {
     let may_be_behind = !member.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
     let voters = member.links.verified();
     if may_be_behind || voters.is_empty() {
-        return member.links.known();
+        return member.links.peers_with_valid_hello();
     }
     let needed = if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.commit_index().next() };
     let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
@@ -20,12 +20,12 @@ pub(super) fn fetch_sources(member: &Member) -> NodeSet {
 }
 
 /// The next member of `peers` after `last`, wrapping around at the end.
-pub(super) fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
+pub(super) fn next_peer_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
     peers.iter().find(|node| last.is_none_or(|last| *node > last)).or_else(|| peers.iter().next())
 }
 
 /// The number of steps from `node` forward to `me` in the ring of ids.
-pub(crate) fn ring_step(me: NodeId, node: NodeId) -> u8 {
+pub(crate) fn ring_distance(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
 }
 
@@ -33,5 +33,5 @@ pub(crate) fn ring_step(me: NodeId, node: NodeId) -> u8 {
 /// away or slow.
 pub(super) fn ring_rank(member: &Member, node: NodeId) -> u8 {
     let is_last = member.quorums().readers().contains(node) && member.voters().contains(member.id);
-    ring_step(member.id, node) + if is_last { NodeId::LIMIT } else { 0 }
+    ring_distance(member.id, node) + if is_last { NodeId::LIMIT } else { 0 }
 }

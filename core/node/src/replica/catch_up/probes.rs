@@ -65,7 +65,7 @@ impl CatchUp {
     /// leader, a missing batch may still be in flight, and fetching it would transfer it twice. In that case the result
     /// is also limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a
     /// later batch is chosen, this function sends a probe. The acknowledgement of the probe raises the limit.
-    pub(super) fn last_fetchable(&mut self, context: &mut StepContext, member: &Member, chosen: Index) -> Index {
+    pub(super) fn last_fetchable_index(&mut self, context: &mut StepContext, member: &Member, chosen: Index) -> Index {
         let leader = member.followed_leader.filter(|_| member.votes());
         let Some((leader, transfer)) =
             leader.and_then(|leader| Some((leader, self.active_transfer(member, context.now, leader)?)))
@@ -102,7 +102,7 @@ impl CatchUp {
     }
 
     pub(crate) fn probe_received(&mut self, context: &mut StepContext, from: NodeId, probe: Probe) {
-        self.retention.probed(context.now, from);
+        self.retention.record_probe(context.now, from);
         // The acknowledgement must not overtake a response that is still being read from disk. The peer will probe
         // again.
         if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
@@ -122,7 +122,7 @@ impl CatchUp {
         }
     }
 
-    pub(crate) fn bulk_data_moved(&mut self, now: Time, peer: NodeId) {
+    pub(crate) fn record_bulk_activity(&mut self, now: Time, peer: NodeId) {
         self.bulk_transfers.entry(peer).or_default().last_activity_at = Some(now);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Retention {
     fetches: BTreeMap<NodeId, (Index, Time)>,
     /// The number of entries and bytes of the log that were retained for a pin. Until they are compacted, they do not
     /// count towards the limits of the log.
-    pub(super) exempt: (u64, u64),
+    pub(super) pinned_usage: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,14 +40,14 @@ struct Pin {
     /// passes that index, its lag must have shrunk, or the pin is removed.
     lag_checkpoint: Option<(Index, u64)>,
     advanced_at: Time,
-    heard_at: Time,
+    last_contact_at: Time,
 }
 
 impl Retention {
     pub(super) fn block_requested(&mut self, now: Time, peer: NodeId, snapshot: Index, number: u64) {
         let position = (snapshot, number);
         if self.pins.get(&peer).is_none_or(|pin| pin.position < position || pin.lag_checkpoint.is_some()) {
-            self.pins.insert(peer, Pin { position, lag_checkpoint: None, advanced_at: now, heard_at: now });
+            self.pins.insert(peer, Pin { position, lag_checkpoint: None, advanced_at: now, last_contact_at: now });
         }
     }
 
@@ -56,7 +56,7 @@ impl Retention {
         let Some(pin) = self.pins.get_mut(&peer).filter(|pin| pin.position.0 < first) else { return };
         pin.position = (first, 0);
         pin.advanced_at = now;
-        pin.heard_at = now;
+        pin.last_contact_at = now;
         let lag = log.commit_index().0.saturating_sub(first.0);
         match pin.lag_checkpoint {
             Some((goal, _)) if first <= goal => {}
@@ -65,8 +65,8 @@ impl Retention {
         }
     }
 
-    pub(super) fn probed(&mut self, now: Time, peer: NodeId) {
-        self.pins.entry(peer).and_modify(|pin| pin.heard_at = now);
+    pub(super) fn record_probe(&mut self, now: Time, peer: NodeId) {
+        self.pins.entry(peer).and_modify(|pin| pin.last_contact_at = now);
     }
 
     /// Forgets the peers that have fallen silent or make no progress.
@@ -74,7 +74,7 @@ impl Retention {
         let is_recent = |time, timeouts| now.since(time) < timeout.times(timeouts);
         self.fetches.retain(|_, (_, time)| is_recent(*time, SILENCE_TIMEOUTS));
         self.pins.retain(|_, pin| {
-            is_recent(pin.heard_at, SILENCE_TIMEOUTS) && is_recent(pin.advanced_at, STANDSTILL_TIMEOUTS)
+            is_recent(pin.last_contact_at, SILENCE_TIMEOUTS) && is_recent(pin.advanced_at, STANDSTILL_TIMEOUTS)
         });
     }
 
@@ -104,7 +104,7 @@ mod tests {
             retention.block_requested(Time(0), NodeId(1), Index(9), 0);
             (1..100).find(|now| {
                 if probes {
-                    retention.probed(Time(*now), NodeId(1));
+                    retention.record_probe(Time(*now), NodeId(1));
                 }
                 retention.expire(Time(*now), Nanos(1));
                 !retention.has_pin()

@@ -43,8 +43,8 @@
 use super::{
     CatchUp,
     fetch::transfer_bytes_max,
-    peers::{fetch_sources, next_after},
-    sources::{Decision, SnapshotSearch},
+    peers::{fetch_sources, next_peer_after},
+    sources::{SnapshotSearch, SourceDecision},
 };
 use crate::{
     flow_control::pipeline::{CHUNKS_MAX, Pipeline},
@@ -56,7 +56,7 @@ use crate::{
     options::SNAPSHOT_BLOCK_MAX,
     replica::{
         Replica,
-        election::timer::Evidence,
+        election::timer::ElectionEvent,
         member::{Member, Role},
         step_context::StepContext,
     },
@@ -72,7 +72,7 @@ use bytes::Bytes;
 /// The state of snapshot transfers in both directions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshots {
-    receiving: Option<Receiving>,
+    receiving: Option<IncomingSnapshot>,
     /// Received blocks that the node has not loaded into the new state yet.
     pending_events: VecDeque<SnapshotEvent>,
     /// The member from which a snapshot was last requested.
@@ -85,13 +85,13 @@ pub(crate) struct Snapshots {
 
 /// A snapshot that this replica is receiving.
 #[derive(Clone, Debug)]
-struct Receiving {
+struct IncomingSnapshot {
     meta: SnapshotMeta,
     from: NodeId,
     /// The first missing block.
     next: u64,
     /// The blocks from `next` on that were requested.
-    requested: VecDeque<Block>,
+    requested: VecDeque<RequestedBlock>,
     pipeline: Pipeline,
     /// Since when the receiver has been waiting for the sender, as opposed to waiting for its own disk.
     waiting_since: Time,
@@ -100,13 +100,13 @@ struct Receiving {
 }
 
 #[derive(Clone, Debug)]
-enum Block {
+enum RequestedBlock {
     /// A requested block, with the time of the request and the number of blocks that were in flight at that time.
     InFlight(Time, usize),
     Arrived(Bytes),
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     fn new(meta: SnapshotMeta, from: NodeId, next: u64, now: Time, search: SnapshotSearch) -> Self {
         let requested = VecDeque::new();
         let pipeline = Pipeline::default();
@@ -144,10 +144,10 @@ impl CatchUp {
 
     /// Looks for lost blocks and for a stall, and repeats the request for a snapshot.
     pub(crate) fn retry_snapshot(&mut self, context: &mut StepContext, member: &Member) {
-        if let Some(Receiving { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
+        if let Some(IncomingSnapshot { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
             let is_overdue = context.now.since(waiting_since) >= member.timeout().max(self.fetches.fetch_timeout);
             let is_stalled = !requested.is_empty()
-                && (!member.links.is_known(from)
+                && (!member.links.has_valid_hello(from)
                     || is_overdue && !self.probe_if_in_flight(context, member, from, waiting_since));
             self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
             self.probe_if_due(context, member, from);
@@ -160,7 +160,7 @@ impl CatchUp {
         self.retention.expire(context.now, member.timeout());
         if member.paxos.has_lost_state() && !self.is_snapshot_arriving() {
             let last = self.snapshots.last_source.or(member.followed_leader);
-            self.snapshots.last_source = next_after(fetch_sources(member), last);
+            self.snapshots.last_source = next_peer_after(fetch_sources(member), last);
             if let Some(peer) = self.snapshots.last_source {
                 context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
@@ -180,28 +180,28 @@ impl CatchUp {
                 self.probe_if_due(context, member, peer);
             }
         }
-        let Some(Receiving { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
+        let Some(IncomingSnapshot { meta, from, next, search, .. }) = &mut self.snapshots.receiving else { return };
         match search.decide(member, context.now, meta, meta.blocks() - *next, fetch_sources(member).without(*from)) {
-            Decision::Sample(peer) if member.paxos.has_lost_state() => {
+            SourceDecision::Sample(peer) if member.paxos.has_lost_state() => {
                 context.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
-            Decision::Sample(peer) => {
+            SourceDecision::Sample(peer) => {
                 // A fetch of zero chunks is a request for a snapshot.
                 context.send_to(peer, self.new_fetch(member, member.commit_index().next(), 0));
             }
-            Decision::Switch(peer, offered)
-                if can_use(member, &offered) && can_begin_snapshot(context) && !member.paxos.is_leader() =>
+            SourceDecision::Switch(peer, offered)
+                if can_use_snapshot(member, &offered) && can_begin_snapshot(context) && !member.paxos.is_leader() =>
             {
                 let search = search.after_switch(member, context.now);
-                self.fetches.search.faster = Some(peer);
-                self.receive_from(context, member, peer, offered, search);
+                self.fetches.search.faster_peer = Some(peer);
+                self.receive_snapshot_from(context, member, peer, offered, search);
             }
-            Decision::Switch(..) | Decision::Continue => {}
+            SourceDecision::Switch(..) | SourceDecision::Continue => {}
         }
     }
 
     /// Makes `from` the sender. If its snapshot is the one that is arriving, the transfer continues where it is.
-    fn receive_from(
+    fn receive_snapshot_from(
         &mut self,
         context: &mut StepContext,
         member: &Member,
@@ -215,26 +215,26 @@ impl CatchUp {
                 receiving.is_stalled = false;
             }
             Some(receiving) if receiving.meta == meta => {
-                *receiving = Receiving::new(meta, from, receiving.next, context.now, search)
+                *receiving = IncomingSnapshot::new(meta, from, receiving.next, context.now, search)
             }
             _ => {
-                context.journal.build_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
+                context.journal.start_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, context.out);
                 self.begin_snapshot(member);
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                self.snapshots.receiving = Some(Receiving::new(meta, from, 0, context.now, search));
+                self.snapshots.receiving = Some(IncomingSnapshot::new(meta, from, 0, context.now, search));
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
         context.emit_event(NodeEvent::Receiving { from, index: meta.index, number });
-        self.continue_receiving(context, member);
+        self.continue_receiving_snapshot(context, member);
     }
 
     /// Writes received blocks and requests further ones, so that both the disk and the link stay busy. Aborts a
     /// transfer that is no longer needed.
     #[inline]
-    pub fn continue_receiving(&mut self, context: &mut StepContext, member: &Member) {
-        let Some(Receiving { meta, from, .. }) = self.snapshots.receiving else { return };
-        if !can_use(member, &meta) && !context.journal.is_finalizing_snapshot() {
+    pub fn continue_receiving_snapshot(&mut self, context: &mut StepContext, member: &Member) {
+        let Some(IncomingSnapshot { meta, from, .. }) = self.snapshots.receiving else { return };
+        if !can_use_snapshot(member, &meta) && !context.journal.is_finalizing_snapshot() {
             return self.abort_snapshot_transfer(context);
         }
         if context.journal.wants_block() && context.journal.pending_blocks() > 0 {
@@ -249,12 +249,13 @@ impl CatchUp {
     fn request_blocks(&mut self, context: &mut StepContext, member: &Member, from: NodeId, meta: SnapshotMeta) {
         let lost_before = self.drained_before(from);
         let blocks_max = transfer_bytes_max(member) / meta.block as usize;
-        let Some(Receiving { next, requested, pipeline, waiting_since, search, .. }) = &mut self.snapshots.receiving
+        let Some(IncomingSnapshot { next, requested, pipeline, waiting_since, search, .. }) =
+            &mut self.snapshots.receiving
         else {
             return;
         };
         for (number, block) in (*next..).zip(requested.iter_mut()) {
-            if let Block::InFlight(requested_at, _) = block
+            if let RequestedBlock::InFlight(requested_at, _) = block
                 && *requested_at < lost_before
             {
                 *requested_at = context.now;
@@ -269,7 +270,7 @@ impl CatchUp {
         for number in
             *next + requested.len() as u64..meta.blocks().min(*next + pipeline.chunks().min(free_blocks) as u64)
         {
-            requested.push_back(Block::InFlight(context.now, requested.len() + 1));
+            requested.push_back(RequestedBlock::InFlight(context.now, requested.len() + 1));
             context.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
         }
     }
@@ -364,7 +365,7 @@ impl Replica {
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
         // another member.
-        if !can_use(&self.member, &meta) || !can_begin_snapshot(context) {
+        if !can_use_snapshot(&self.member, &meta) || !can_begin_snapshot(context) {
             return context.ignore(Ignored::Duplicate);
         }
         if let Some(receiving) = self.catch_up.snapshots.receiving.as_mut().filter(|receiving| !receiving.is_stalled) {
@@ -376,7 +377,13 @@ impl Replica {
                 return context.ignore(Ignored::Duplicate);
             }
         }
-        self.catch_up.receive_from(context, &self.member, from, meta, SnapshotSearch::new(&self.member, context.now));
+        self.catch_up.receive_snapshot_from(
+            context,
+            &self.member,
+            from,
+            meta,
+            SnapshotSearch::new(&self.member, context.now),
+        );
     }
 
     pub(crate) fn snapshot_chunk_received(
@@ -400,26 +407,26 @@ impl Replica {
             return context.ignore(Ignored::Unsolicited);
         }
         let position = usize::try_from(number.wrapping_sub(receiving.next)).unwrap_or(usize::MAX);
-        let Some(&Block::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {
+        let Some(&RequestedBlock::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {
             return context.ignore(Ignored::Duplicate);
         };
         if data.len() != meta.bytes_of(number) {
             return context.ignore(Ignored::OutOfRange);
         }
         receiving.pipeline.observe(in_flight, context.now.since(requested_at), self.member.options.heartbeat);
-        receiving.requested[position] = Block::Arrived(data);
+        receiving.requested[position] = RequestedBlock::Arrived(data);
         receiving.search.record_block();
         receiving.waiting_since = context.now;
         receiving.is_stalled = false;
-        while let Some(Block::Arrived(data)) =
-            receiving.requested.pop_front_if(|block| matches!(block, Block::Arrived(_)))
+        while let Some(RequestedBlock::Arrived(data)) =
+            receiving.requested.pop_front_if(|block| matches!(block, RequestedBlock::Arrived(_)))
         {
             receiving.next += 1;
             context.journal.add_block(&data);
             self.catch_up.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
         }
         if matches!(self.member.paxos.role(), Role::Candidate(_)) {
-            self.election.observe(context, Evidence::CandidacyAdvanced);
+            self.election.observe(context, ElectionEvent::CandidacyAdvanced);
         }
     }
 
@@ -435,7 +442,7 @@ impl Replica {
         self.catch_up.snapshots.installed_from = from;
         context.emit_event(NodeEvent::Installed { index, state_hash });
         if index > self.member.commit_index() {
-            self.catch_up.retention.exempt = (0, 0);
+            self.catch_up.retention.pinned_usage = (0, 0);
         }
         self.member.paxos.install(meta, history);
         self.peer_evidence.record_state_hash(index, state_hash);
@@ -444,7 +451,7 @@ impl Replica {
         self.forwards.reject_up_to(context, index, leader);
         self.catch_up.compact_to(&self.member, index);
         self.after_commit(context);
-        self.conclude_promises(context);
+        self.try_become_leader(context);
         if let Some(from) = from {
             self.catch_up.fetch_if_missing(context, &self.member, from);
         }
@@ -467,10 +474,10 @@ impl Replica {
             // The requesting peer can no longer vote at indexes up to `above`, or say which batches are committed
             // there. After a new phase 1, this leader knows that those indexes are chosen, and needs no votes for them.
             let promised = self.member.promised();
-            self.higher_promise_seen(context, promised);
+            self.on_higher_promise(context, promised);
         }
         if self.member.paxos.record_peer_lost_state(from) {
-            self.conclude_promises(context);
+            self.try_become_leader(context);
         }
     }
 
@@ -501,7 +508,7 @@ impl Replica {
 }
 
 /// Whether a snapshot is newer than this member's state, or can replace its lost state.
-fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
+fn can_use_snapshot(member: &Member, meta: &SnapshotMeta) -> bool {
     if member.paxos.has_lost_state() {
         meta.index >= member.log().last_evicted()
     } else {

@@ -32,9 +32,9 @@ const SPEEDUP_MIN: u64 = 4;
 /// The maximum number of samples in flight. With two, one slow peer does not delay the discovery of a fast one.
 const SAMPLES_MAX: usize = 2;
 /// The pause before a peer is sampled again, as a multiple of the time that its sample took.
-const PAUSE_FACTOR: u64 = 64;
+const SAMPLE_PAUSE_FACTOR: u64 = 64;
 /// The shortest such pause, in election timeouts.
-const PAUSE_TIMEOUTS: u64 = 8;
+const SAMPLE_PAUSE_TIMEOUTS: u64 = 8;
 /// Measured times below the heartbeat interval divided by this number are rounded up, because they say more about
 /// scheduling than about a link.
 const RESOLUTION_DIVISOR: u64 = 10;
@@ -46,8 +46,8 @@ fn sample_time(member: &Member, measured: Nanos) -> Nanos {
     measured.max(Nanos(member.options.heartbeat.0 / RESOLUTION_DIVISOR))
 }
 
-fn pause_after(member: &Member, sample_time: Nanos) -> Nanos {
-    sample_time.times(PAUSE_FACTOR).max(member.timeout().times(PAUSE_TIMEOUTS))
+fn pause_after_sample(member: &Member, sample_time: Nanos) -> Nanos {
+    sample_time.times(SAMPLE_PAUSE_FACTOR).max(member.timeout().times(SAMPLE_PAUSE_TIMEOUTS))
 }
 
 // ---- Snapshots.
@@ -57,14 +57,14 @@ fn pause_after(member: &Member, sample_time: Nanos) -> Nanos {
 pub(super) struct SnapshotSearch {
     /// How often this transfer has replaced its source.
     switches: u32,
-    period: Period,
+    period: MeasurementPeriod,
     next_check_at: Time,
     peers: BTreeMap<NodeId, Sample>,
 }
 
 /// The period over which the speed of the source is measured.
 #[derive(Clone, Copy, Debug)]
-struct Period {
+struct MeasurementPeriod {
     start: Time,
     /// The blocks that have arrived. Samples count too, because they may have taken the source's bandwidth.
     blocks: u64,
@@ -76,11 +76,11 @@ struct Period {
 struct Sample {
     /// The source's time per block in the period before this sample.
     source_block_time: Nanos,
-    stage: Stage,
+    stage: SampleStage,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum SampleStage {
     AwaitingOffer,
     AwaitingBlock { meta: SnapshotMeta, requested_at: Time },
     Measured { meta: SnapshotMeta, block_time: Nanos, valid_until: Time },
@@ -88,14 +88,14 @@ enum Stage {
 
 /// What the receiver of a snapshot should do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Decision {
+pub(super) enum SourceDecision {
     Continue,
     /// Ask this peer to offer its snapshot.
     Sample(NodeId),
     Switch(NodeId, SnapshotMeta),
 }
 
-impl Period {
+impl MeasurementPeriod {
     fn starting_at(start: Time) -> Self {
         Self { start, blocks: 0, idle: Nanos::ZERO }
     }
@@ -113,7 +113,7 @@ impl Period {
 
 impl SnapshotSearch {
     pub(super) fn new(member: &Member, now: Time) -> Self {
-        let period = Period::starting_at(now);
+        let period = MeasurementPeriod::starting_at(now);
         Self { switches: 0, period, next_check_at: now + member.timeout(), peers: BTreeMap::new() }
     }
 
@@ -134,12 +134,12 @@ impl SnapshotSearch {
     pub(super) fn record_offer(&mut self, now: Time, peer: NodeId, offered: SnapshotMeta) -> bool {
         let Some(Sample { stage, .. }) = self.peers.get_mut(&peer) else { return false };
         let is_wanted = match *stage {
-            Stage::AwaitingOffer => true,
-            Stage::AwaitingBlock { meta, .. } => meta != offered,
-            Stage::Measured { .. } => false,
+            SampleStage::AwaitingOffer => true,
+            SampleStage::AwaitingBlock { meta, .. } => meta != offered,
+            SampleStage::Measured { .. } => false,
         };
         if is_wanted {
-            *stage = Stage::AwaitingBlock { meta: offered, requested_at: now };
+            *stage = SampleStage::AwaitingBlock { meta: offered, requested_at: now };
         }
         is_wanted
     }
@@ -147,11 +147,12 @@ impl SnapshotSearch {
     /// Records a first block from a peer that is not the source. Returns whether it was requested as a sample.
     pub(super) fn record_sample(&mut self, member: &Member, now: Time, peer: NodeId, received: SnapshotMeta) -> bool {
         if let Some(Sample { stage, .. }) = self.peers.get_mut(&peer)
-            && let Stage::AwaitingBlock { meta, requested_at } = *stage
+            && let SampleStage::AwaitingBlock { meta, requested_at } = *stage
             && meta == received
         {
             let block_time = sample_time(member, now.since(requested_at));
-            *stage = Stage::Measured { meta, block_time, valid_until: now + pause_after(member, block_time) };
+            *stage =
+                SampleStage::Measured { meta, block_time, valid_until: now + pause_after_sample(member, block_time) };
             self.record_block();
             return true;
         }
@@ -161,8 +162,8 @@ impl SnapshotSearch {
     /// The peers whose samples are in flight, with the times of the requests.
     pub(super) fn samples_in_flight(&self) -> impl Iterator<Item = (NodeId, Time)> {
         self.peers.iter().filter_map(|(peer, sample)| match sample.stage {
-            Stage::AwaitingBlock { requested_at, .. } => Some((*peer, requested_at)),
-            Stage::AwaitingOffer | Stage::Measured { .. } => None,
+            SampleStage::AwaitingBlock { requested_at, .. } => Some((*peer, requested_at)),
+            SampleStage::AwaitingOffer | SampleStage::Measured { .. } => None,
         })
     }
 
@@ -179,34 +180,35 @@ impl SnapshotSearch {
         current: &SnapshotMeta,
         missing: u64,
         others: NodeSet,
-    ) -> Decision {
+    ) -> SourceDecision {
         if now < self.next_check_at {
-            return Decision::Continue;
+            return SourceDecision::Continue;
         }
         self.next_check_at = now + member.timeout();
         self.peers.retain(|peer, sample| {
-            others.contains(*peer) && !matches!(sample.stage, Stage::Measured { valid_until, .. } if valid_until <= now)
+            others.contains(*peer)
+                && !matches!(sample.stage, SampleStage::Measured { valid_until, .. } if valid_until <= now)
         });
         let source_block_time = self.period.block_time(now);
         let speedup = SPEEDUP_MIN << self.switches.min(u32::BITS);
         let is_beatable = source_block_time > sample_time(member, Nanos::ZERO).times(speedup);
         if !is_beatable || source_block_time.times(missing) < member.timeout() {
-            self.period = Period::starting_at(now);
-            return Decision::Continue;
+            self.period = MeasurementPeriod::starting_at(now);
+            return SourceDecision::Continue;
         }
         let faster = self.peers.iter().filter_map(|(peer, sample)| {
-            let Stage::Measured { meta, block_time, .. } = sample.stage else { return None };
+            let SampleStage::Measured { meta, block_time, .. } = sample.stage else { return None };
             let peer_time = block_time.times(if meta == *current { missing } else { meta.blocks() });
             let source_time = source_block_time.min(sample.source_block_time).times(missing);
             (peer_time.times(speedup) < source_time).then_some((peer_time, *peer, meta))
         });
         if let Some((_, peer, meta)) = faster.min() {
-            return Decision::Switch(peer, meta);
+            return SourceDecision::Switch(peer, meta);
         }
-        let Some(peer) = self.next_to_sample(member, others) else { return Decision::Continue };
-        self.peers.insert(peer, Sample { source_block_time, stage: Stage::AwaitingOffer });
-        self.period = Period::starting_at(now);
-        Decision::Sample(peer)
+        let Some(peer) = self.next_to_sample(member, others) else { return SourceDecision::Continue };
+        self.peers.insert(peer, Sample { source_block_time, stage: SampleStage::AwaitingOffer });
+        self.period = MeasurementPeriod::starting_at(now);
+        SourceDecision::Sample(peer)
     }
 
     fn next_to_sample(&mut self, member: &Member, others: NodeSet) -> Option<NodeId> {
@@ -217,7 +219,7 @@ impl SnapshotSearch {
         let next = untried.min_by_key(|peer| ring_rank(member, *peer));
         if next.is_none() {
             // A peer without a usable snapshot takes one when it gets a request, so it is worth trying that peer again.
-            self.peers.retain(|_, sample| !matches!(sample.stage, Stage::AwaitingOffer));
+            self.peers.retain(|_, sample| !matches!(sample.stage, SampleStage::AwaitingOffer));
         }
         next
     }
@@ -229,19 +231,19 @@ impl SnapshotSearch {
 #[derive(Clone, Debug, Default)]
 pub(super) struct FetchSearch {
     /// The index that this member wants to reach. If it has not reached it by `next_sample_at`, it requests a sample.
-    goal: Index,
+    target_index: Index,
     next_sample_at: Time,
     /// For each peer, the earliest time at which it may be sampled again.
     paused_until: BTreeMap<NodeId, Time>,
     /// The peer that has proved much faster. All fetches go to that peer until it fails to deliver.
-    pub(super) faster: Option<NodeId>,
+    pub(super) faster_peer: Option<NodeId>,
 }
 
 impl FetchSearch {
     /// Records that the batches up to `last` are being fetched.
-    pub(super) fn record_goal(&mut self, member: &Member, now: Time, last: Index) {
-        if self.goal <= member.commit_index() {
-            self.goal = last;
+    pub(super) fn record_target_index(&mut self, member: &Member, now: Time, last: Index) {
+        if self.target_index <= member.commit_index() {
+            self.target_index = last;
             self.next_sample_at = now + member.timeout();
         }
     }
@@ -250,10 +252,10 @@ impl FetchSearch {
 impl CatchUp {
     /// If catching up takes long, sends the outstanding fetch to a second peer as a sample.
     pub(super) fn sample_batches(&mut self, context: &mut StepContext, member: &Member) {
-        let Some(source) = self.fetches.awaited else { return };
-        let Fetch { at: sent_at, to, chunks, .. } = self.fetches.outstanding[&source];
+        let Some(source) = self.fetches.awaited_peer else { return };
+        let Fetch { sent_at, to, chunks, .. } = self.fetches.outstanding[&source];
         let search = &self.fetches.search;
-        let is_behind = member.commit_index() < search.goal.min(to) && context.now >= search.next_sample_at;
+        let is_behind = member.commit_index() < search.target_index.min(to) && context.now >= search.next_sample_at;
         let in_flight = self.fetches.outstanding.values().filter(|fetch| fetch.source_time.is_some()).count();
         if !is_behind || chunks == 0 || in_flight >= SAMPLES_MAX || self.is_snapshot_arriving() {
             return;
@@ -269,25 +271,25 @@ impl CatchUp {
         let candidates = self.idle_sources(member);
         let Some(peer) = candidates.iter().filter(is_due).min_by_key(|peer| ring_rank(member, *peer)) else { return };
         self.fetches.search.next_sample_at = context.now + member.timeout();
-        self.fetches.search.paused_until.insert(peer, context.now + pause_after(member, Nanos::ZERO));
+        self.fetches.search.paused_until.insert(peer, context.now + pause_after_sample(member, Nanos::ZERO));
         self.send_fetch(context, member, peer, to, sample_chunks, Some(source_time));
     }
 
     /// Whether the outstanding fetch from `peer` is a sample, and the current source has not timed out.
     pub(super) fn is_sampling_batches_of(&self, peer: NodeId) -> bool {
-        self.fetches.awaited.is_some()
+        self.fetches.awaited_peer.is_some()
             && self.fetches.outstanding.get(&peer).is_some_and(|fetch| fetch.source_time.is_some())
     }
 
     /// Evaluates the response to a sample. Returns whether `peer` replaces the source. If it does not, the sample is
     /// forgotten.
     pub(super) fn evaluate_sample(&mut self, member: &Member, now: Time, peer: NodeId, has_batches: bool) -> bool {
-        let Fetch { at: sent_at, source_time, .. } = self.fetches.outstanding[&peer];
+        let Fetch { sent_at, source_time, .. } = self.fetches.outstanding[&peer];
         let peer_time = sample_time(member, now.since(sent_at));
         let is_faster = has_batches && source_time.is_some_and(|time| peer_time.times(SPEEDUP_MIN) < time);
-        self.fetches.search.paused_until.insert(peer, now + pause_after(member, peer_time));
+        self.fetches.search.paused_until.insert(peer, now + pause_after_sample(member, peer_time));
         if is_faster {
-            self.fetches.search.faster = Some(peer);
+            self.fetches.search.faster_peer = Some(peer);
         } else {
             self.fetches.forget_fetch_from(peer);
         }

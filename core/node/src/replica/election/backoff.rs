@@ -15,7 +15,7 @@ use alloc::collections::BTreeMap;
 /// How often the wait doubles. A first wait of 30 s grows to 16 minutes.
 const DOUBLINGS_MAX: u32 = 5;
 /// A member's failures are forgotten after this multiple of the first wait (one hour, if that wait is 30 s).
-const QUIET_WAITS: u64 = 120;
+const FAILURE_MEMORY_WAITS: u64 = 120;
 
 #[derive(Clone, Debug)]
 pub(crate) struct HandoverBackoff {
@@ -39,7 +39,8 @@ impl HandoverBackoff {
         let previous = self.last_leader.replace((leader, role));
         if let Some((previous, _)) = previous.filter(|(id, previous_role)| *id != leader && *previous_role <= role) {
             let recent = self.failures.get(&previous);
-            let recent = recent.filter(|(failed_at, _)| now.since(*failed_at) < self.first_wait.times(QUIET_WAITS));
+            let recent =
+                recent.filter(|(failed_at, _)| now.since(*failed_at) < self.first_wait.times(FAILURE_MEMORY_WAITS));
             let doublings = recent.map_or(0, |(_, doublings)| DOUBLINGS_MAX.min(doublings + 1));
             self.failures.insert(previous, (now, doublings));
         }
@@ -51,7 +52,7 @@ impl HandoverBackoff {
     }
 
     /// Whether a handover to the member `to` may begin now.
-    pub(super) fn allows(&self, now: Time, to: NodeId) -> bool {
+    pub(super) fn allows_handover_to(&self, now: Time, to: NodeId) -> bool {
         let is_over =
             |(failed_at, doublings): &(Time, u32)| now.since(*failed_at) >= self.first_wait.times(1 << doublings);
         now >= self.paused_until && self.failures.get(&to).is_none_or(is_over)
@@ -70,16 +71,16 @@ mod tests {
     }
 
     /// The preferred member leads at this second, and loses the leadership at once. Returns its wait in seconds.
-    fn fail(backoff: &mut HandoverBackoff, second: u64) -> u64 {
+    fn lead_and_fail(backoff: &mut HandoverBackoff, second: u64) -> u64 {
         backoff.observe_leader(at(second), PREFERRED, ConfiguredRole::Preferred);
         backoff.observe_leader(at(second), VOTER, ConfiguredRole::Voter);
-        (0..).find(|wait| backoff.allows(at(second + wait), PREFERRED)).unwrap()
+        (0..).find(|wait| backoff.allows_handover_to(at(second + wait), PREFERRED)).unwrap()
     }
 
     #[test]
     fn repeats_double_the_wait_until_a_quiet_hour() {
         let backoff = &mut HandoverBackoff::new(Nanos::secs(30));
-        let waits = [0, 1000, 2000, 3000, 4000, 5000, 8599, 12_199].map(|second| fail(backoff, second));
+        let waits = [0, 1000, 2000, 3000, 4000, 5000, 8599, 12_199].map(|second| lead_and_fail(backoff, second));
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 960, 30]);
     }
 
@@ -91,15 +92,15 @@ mod tests {
         {
             backoff.observe_leader(at(0), leader, role);
         }
-        assert!(backoff.allows(at(0), VOTER) && backoff.allows(at(0), PREFERRED));
+        assert!(backoff.allows_handover_to(at(0), VOTER) && backoff.allows_handover_to(at(0), PREFERRED));
         backoff.observe_leader(at(0), NodeId(2), ConfiguredRole::Preferred);
-        assert!(!backoff.allows(at(0), PREFERRED));
+        assert!(!backoff.allows_handover_to(at(0), PREFERRED));
     }
 
     #[test]
     fn a_pause_holds_back_every_handover() {
         let mut backoff = HandoverBackoff::new(Nanos::secs(30));
         backoff.pause(at(5));
-        assert_eq!([34, 35].map(|second| backoff.allows(at(second), PREFERRED)), [false, true]);
+        assert_eq!([34, 35].map(|second| backoff.allows_handover_to(at(second), PREFERRED)), [false, true]);
     }
 }

@@ -33,5 +33,5 @@ pub(super) fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
 /// catches up.
 pub(crate) fn is_far_behind(member: &Member, leader: &Leader, node: NodeId) -> bool {
     let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
-    index.is_some_and(|index| leader.oldest_sample() > Some(index) && is_far_ahead_of(member, index))
+    index.is_some_and(|index| leader.oldest_commit_index_sample() > Some(index) && is_far_ahead_of(member, index))
 }

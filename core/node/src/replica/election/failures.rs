@@ -41,7 +41,7 @@
 //! members have that batch, so each estimates the execution time itself, and tolerates the silence of the others for
 //! that long.
 
-use super::{Election, timer::Evidence};
+use super::{Election, timer::ElectionEvent};
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::Ignored,
@@ -61,12 +61,12 @@ use core::mem;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
-    next: (View, Index),
+    awaited_commit: (View, Index),
     /// When this follower began to wait for the commit of the batch that `next` identifies. If the follower has not
     /// accepted such a batch, this is the time of the last heartbeat.
     since: Time,
     /// Whether this follower has stopped acknowledging heartbeats. It then no longer renews the leader's lease.
-    pub(super) has_stopped_renewing: bool,
+    pub(super) has_stopped_acknowledging: bool,
     /// Whether the stalled leader has retransmitted the batch of `next` after this follower reported its acceptance.
     was_retransmitted: bool,
     /// Until this time the follower ignores its leader. Otherwise the leader's messages would cancel the pre-vote and
@@ -83,9 +83,9 @@ impl LeaderProgress {
 impl Election {
     /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
     /// responds to it.
-    pub(crate) fn misses_leader(&self, member: &Member, now: Time) -> bool {
+    pub(crate) fn is_leader_missing(&self, member: &Member, now: Time) -> bool {
         match member.paxos.role() {
-            Role::Leader(leader) => !self.has_followers(member, leader, now),
+            Role::Leader(leader) => !self.has_follower_quorum(member, leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
                 member.followed_leader.is_none()
@@ -97,7 +97,7 @@ impl Election {
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
     pub(super) fn is_leader_stalled(&self, member: &Member, now: Time) -> bool {
-        now.since(self.progress.since.max(self.timer.busy_until())) >= member.vote_timeout().times(2)
+        now.since(self.leader_progress.since.max(self.timer.busy_until())) >= member.vote_timeout().times(2)
     }
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
@@ -107,10 +107,11 @@ impl Election {
         let is_uncommitted =
             member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.promised());
         // A member whose own disk stalls never gives up on its leader, because it could not vote for another one.
-        if next != self.progress.next || !is_uncommitted || is_disk_stalled(context, member, catch_up) {
-            self.progress = LeaderProgress { next, ..LeaderProgress::new(context.now) };
+        if next != self.leader_progress.awaited_commit || !is_uncommitted || is_disk_stalled(context, member, catch_up)
+        {
+            self.leader_progress = LeaderProgress { awaited_commit: next, ..LeaderProgress::new(context.now) };
         }
-        self.progress.has_stopped_renewing
+        self.leader_progress.has_stopped_acknowledging
     }
 
     /// Called before a proposal is stored. The wait for the next commit begins when the batch first arrives, which may
@@ -118,8 +119,8 @@ impl Election {
     #[inline]
     pub(crate) fn start_stall_timer(&mut self, member: &Member, now: Time, view: View, index: Index) {
         let is_new = || member.log().at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
-        if (view, index) == self.progress.next && is_new() {
-            self.progress.since = now;
+        if (view, index) == self.leader_progress.awaited_commit && is_new() {
+            self.leader_progress.since = now;
         }
     }
 
@@ -137,17 +138,18 @@ impl Election {
         view: View,
         index: Index,
     ) {
-        let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(member, context.now);
+        let is_stalled =
+            (view, index) == self.leader_progress.awaited_commit && self.is_leader_stalled(member, context.now);
         if is_stalled
             && from == view.node
             && index > member.commit_index()
             && !withheld.holds_acceptance(index)
-            && mem::replace(&mut self.progress.was_retransmitted, true)
+            && mem::replace(&mut self.leader_progress.was_retransmitted, true)
         {
             // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
             // and the leader stays ignored until the retransmissions stop.
-            self.progress.ignores_leader_until = context.now + member.options.election_timeout.times(2);
-            self.observe(context, Evidence::NoLeader);
+            self.leader_progress.ignores_leader_until = context.now + member.options.election_timeout.times(2);
+            self.observe(context, ElectionEvent::NoLeader);
         }
     }
 
@@ -155,36 +157,37 @@ impl Election {
     /// acknowledged.
     #[inline]
     pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
-        now < self.progress.ignores_leader_until && self.progress.next == (view, member.commit_index().next())
+        now < self.leader_progress.ignores_leader_until
+            && self.leader_progress.awaited_commit == (view, member.commit_index().next())
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
-    pub(super) fn has_followers(&self, member: &Member, leader: &Leader, now: Time) -> bool {
+    pub(super) fn has_follower_quorum(&self, member: &Member, leader: &Leader, now: Time) -> bool {
         // A new leader gets extra time. Its followers may still be syncing their promises, and on a slow disk those are
         // queued behind their promises to a rival candidate.
         let is_new = now.since(leader.elected_at) + member.options.election_timeout < member.vote_timeout().times(2);
-        is_new || now < self.timer.busy_until() || is_acknowledged(member, leader, now)
+        is_new || now < self.timer.busy_until() || is_acknowledged_by_quorum(member, leader, now)
     }
 }
 
 impl Replica {
     /// Records that bulk data is moving on the link to `peer`.
-    pub fn transferring(&mut self, context: &mut StepContext, peer: NodeId) {
+    pub fn record_bulk_transfer(&mut self, context: &mut StepContext, peer: NodeId) {
         if !self.member.is_linked(peer) {
             return context.ignore(Ignored::Unverified);
         }
         let now = context.now;
         let grace = self.member.bulk_grace_period();
-        self.catch_up.bulk_data_moved(now, peer);
+        self.catch_up.record_bulk_activity(now, peer);
         self.forwards.bulk_activity_at = now;
         if let Some(leader) = self.member.paxos.leader_mut()
             && let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace)
         {
-            ack.heard_at = now;
+            ack.last_contact_at = now;
         }
         match self.member.paxos.role() {
             Role::Follower if self.member.followed_leader == Some(peer) => {
-                self.election.observe(context, Evidence::BulkDataMoved)
+                self.election.observe(context, ElectionEvent::BulkDataMoved)
             }
             // A peer that has not promised yet may be fetching from this candidate: in a new epoch, a member promises
             // only once it has all entries of the old one.
@@ -192,7 +195,7 @@ impl Replica {
                 if self.catch_up.fetches_omitted_from(peer)
                     || candidate.since >= now - grace && !self.member.paxos.has_reply_from(peer) =>
             {
-                self.election.observe(context, Evidence::CandidacyAdvanced);
+                self.election.observe(context, ElectionEvent::CandidacyAdvanced);
             }
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {}
         }
@@ -200,14 +203,14 @@ impl Replica {
 
     /// Expects the members to be silent for `duration` from now, because they are executing a long batch. Their silence
     /// then causes no election and no step-down. A broken link can still cause either.
-    pub fn expect_pause(&mut self, now: Time, duration: Nanos) {
-        self.election.timer.expect_pause(now, duration);
+    pub fn tolerate_silence(&mut self, now: Time, duration: Nanos) {
+        self.election.timer.tolerate_silence(now, duration);
     }
 }
 
 /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the response timeout.
-pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bool {
-    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < member.response_timeout());
+pub(crate) fn is_acknowledged_by_quorum(member: &Member, leader: &Leader, now: Time) -> bool {
+    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.last_contact_at) < member.response_timeout());
     let acked: NodeSet = recent.map(|(node, _)| *node).collect();
     member.quorums().has_phase2_quorum(acked.with(member.id))
 }
@@ -220,7 +223,7 @@ pub fn is_disk_stalled(context: &StepContext, member: &Member, catch_up: &CatchU
     if context.journal.is_blocked() {
         return true;
     }
-    let full_since = context.journal.full_since().filter(|_| catch_up.is_log_full(member));
+    let full_since = context.journal.disk_full_since().filter(|_| catch_up.is_log_full(member));
     let write_expected_at = context
         .journal
         .waiting_since()

@@ -19,13 +19,13 @@ impl Replica {
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
     /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
-    pub(crate) fn heartbeat_due(&mut self, context: &mut StepContext) {
+    pub(crate) fn on_heartbeat_timer(&mut self, context: &mut StepContext) {
         let is_stalled = is_disk_stalled(context, &self.member, &self.catch_up);
         let commit_index = self.member.commit_index();
-        if is_stalled && self.withheld.holds_acceptance(commit_index)
-            || is_disk_lagging(context, &self.member, &self.requests, &self.withheld)
+        if is_stalled && self.withheld_effects.holds_acceptance(commit_index)
+            || is_disk_lagging(context, &self.member, &self.requests, &self.withheld_effects)
         {
-            self.election.give_way(&self.member, context.now);
+            self.election.abstain_from_elections(&self.member, context.now);
             return self.become_follower(context, StepDown::DiskStalled);
         }
         let is_alone = self.member.voters().without(self.member.id).is_empty();
@@ -48,7 +48,7 @@ impl Replica {
         // until it has applied an entry.
         leader.raise_fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
         let Some(leader) = self.member.paxos.leader() else { return };
-        if !self.election.has_followers(&self.member, leader, context.now) {
+        if !self.election.has_follower_quorum(&self.member, leader, context.now) {
             return self.become_follower(context, StepDown::NoQuorum);
         }
         self.send_heartbeat(context);
@@ -58,7 +58,7 @@ impl Replica {
     /// Starts a heartbeat, which also confirms every read that has arrived by now.
     pub(crate) fn send_heartbeat(&mut self, context: &mut StepContext) {
         let commit_index = self.member.paxos.advertised_commit_index();
-        let others = self.member.others();
+        let others = self.member.other_members();
         let voters = self.member.voters();
         let Some(leader) = self.member.paxos.leader_mut() else { return };
         leader.last_heartbeat += 1;
@@ -92,7 +92,7 @@ impl Replica {
             return self.learn_commit_index(context, commit);
         }
         self.adopt_view(context, view, Some(view.node));
-        self.election.backoff.observe_leader(context.now, from, self.member.role_of(from));
+        self.election.handover_backoff.observe_leader(context.now, from, self.member.role_of(from));
         if self.election.track_leader_progress(context, &self.member, &self.catch_up) {
             return self.learn_commit_index(context, commit);
         }
@@ -110,8 +110,9 @@ impl Replica {
         let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
         if self.member.paxos.is_promise_durable(context.journal) {
             context.send_to(from, message);
-        } else if !self.withheld.is_full(context, &self.member) {
-            self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
+        } else if !self.withheld_effects.is_full(context, &self.member) {
+            self.withheld_effects
+                .push(context.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
         }
     }
 
@@ -145,13 +146,13 @@ impl Replica {
         }
         ack.number = ack.number.max(number);
         ack.received_at = context.now;
-        ack.heard_at = context.now;
+        ack.last_contact_at = context.now;
         ack.lacks_state = incomplete_until == Some(Index::ZERO);
         ack.is_repairing = incomplete_until.is_some();
         ack.can_lead = can_lead;
         self.replication.latency.heartbeat_acked(from, number, context.now, &self.member.options);
         leader.raise_fill_until(incomplete_until.map(|until| until.min(window_end)));
-        self.compare_state(context, from, checkpoint);
+        self.compare_state_hash(context, from, checkpoint);
         if let Some(leader) = self.member.paxos.leader() {
             self.reads.confirm_acknowledged(context, &self.member, leader);
         }

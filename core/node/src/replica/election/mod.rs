@@ -49,27 +49,27 @@ use core::mem;
 use eligibility::{can_lead, is_far_ahead_of};
 use failures::LeaderProgress;
 use rand_chacha::ChaCha8Rng;
-use timer::{ElectionTimer, Evidence};
+use timer::{ElectionEvent, ElectionTimer};
 use transfer::Handover;
 
 /// For how many response timeouts a member gives way. Up to two pass before its first pre-vote, and up to two more
 /// while the followers wait after that. Then the member may campaign again, because the others may be unable to lead.
-const GIVE_WAY_TIMEOUTS: u64 = 4;
+const ABSTAIN_TIMEOUTS: u64 = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     timer: ElectionTimer,
-    progress: LeaderProgress,
+    leader_progress: LeaderProgress,
     /// The highest round of any view seen in a message. The next candidacy uses the round after it.
     highest_round: u64,
     /// Whether this member has yielded to a member that is far ahead, since there last was a leader.
     has_yielded: bool,
     /// Until this time, or until there is a leader, this member leaves elections to members with faster disks.
-    gives_way_until: Time,
+    abstains_until: Time,
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
     handover: Option<Handover>,
-    backoff: HandoverBackoff,
+    handover_backoff: HandoverBackoff,
 }
 
 impl Election {
@@ -78,21 +78,21 @@ impl Election {
         let progress = LeaderProgress::new(now);
         Self {
             timer,
-            progress,
+            leader_progress: progress,
             highest_round: promised.round,
             has_yielded: false,
-            gives_way_until: Time::ZERO,
+            abstains_until: Time::ZERO,
             renewed_at: None,
             handover: None,
-            backoff: HandoverBackoff::new(options.durations.handover_wait),
+            handover_backoff: HandoverBackoff::new(options.durations.handover_wait),
         }
     }
 
     #[inline]
-    pub(super) fn observe(&mut self, context: &mut StepContext, evidence: Evidence) {
-        if evidence == Evidence::ElectionEnded {
+    pub(super) fn observe(&mut self, context: &mut StepContext, evidence: ElectionEvent) {
+        if evidence == ElectionEvent::ElectionEnded {
             self.has_yielded = false;
-            self.gives_way_until = Time::ZERO;
+            self.abstains_until = Time::ZERO;
         }
         self.timer.observe(context.now, context.rng, evidence);
     }
@@ -104,19 +104,19 @@ impl Election {
 
     /// Resets the handover backoff, because a new epoch may bring new roles and new disks.
     pub(super) fn enter_epoch(&mut self, options: &Options) {
-        self.backoff = HandoverBackoff::new(options.durations.handover_wait);
+        self.handover_backoff = HandoverBackoff::new(options.durations.handover_wait);
     }
 
     pub(super) fn observe_view(&mut self, view: View) {
         self.highest_round = self.highest_round.max(view.round);
     }
 
-    fn give_way(&mut self, member: &Member, now: Time) {
-        self.gives_way_until = now + member.response_timeout().times(GIVE_WAY_TIMEOUTS);
+    fn abstain_from_elections(&mut self, member: &Member, now: Time) {
+        self.abstains_until = now + member.response_timeout().times(ABSTAIN_TIMEOUTS);
     }
 
-    fn gives_way(&self, now: Time) -> bool {
-        now < self.gives_way_until
+    fn abstains_from_elections(&self, now: Time) -> bool {
+        now < self.abstains_until
     }
 
     fn next_view(&self, member: &Member) -> View {
@@ -126,24 +126,24 @@ impl Election {
 
 impl Replica {
     /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
-    pub(super) fn election_due(&mut self, context: &mut StepContext) {
+    pub(super) fn on_election_timer(&mut self, context: &mut StepContext) {
         if let Role::Candidate(_) = self.member.paxos.role() {
             self.election.count_failed_candidacy(context, &self.member, self.member.paxos.role());
             self.become_follower(context, StepDown::TimedOut);
         }
-        self.election.observe(context, Evidence::WaitBegan);
+        self.election.observe(context, ElectionEvent::WaitBegan);
         // Clients must not be referred to a leader that has gone silent.
         self.member.followed_leader = None;
         let blocked_until = self.reads.promise_blocked_until(&self.member, self.member.id);
         if context.now < blocked_until {
-            return self.election.observe(context, Evidence::LeasedUntil(blocked_until));
+            return self.election.observe(context, ElectionEvent::LeasedUntil(blocked_until));
         }
         if can_lead(context, &self.member, &self.catch_up) {
             self.start_pre_vote(context);
         } else if self.member.votes() {
             // This member sends no pre-vote, which would have told the others about this epoch. So it reports its
             // status instead, because the members that can lead may not have entered the epoch yet.
-            report_status(context, &self.member, self.member.others());
+            report_status(context, &self.member, self.member.other_members());
         }
     }
 
@@ -152,8 +152,9 @@ impl Replica {
         let me = NodeSet::only(self.member.id);
         self.member.paxos.begin_pre_vote(PreCandidate { view, missing: me, replied: me });
         context.emit_event(NodeEvent::PreVoteStarted { view });
-        context.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
-        self.conclude_pre_vote(context);
+        context
+            .send(self.member.other_members(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
+        self.campaign_if_pre_vote_won(context);
     }
 
     pub(super) fn pre_vote_received(
@@ -167,20 +168,21 @@ impl Replica {
             return context.ignore(Ignored::Impostor);
         }
         if self.member.followed_leader == Some(from) {
-            self.election.observe(context, Evidence::LeaderResigned);
+            self.election.observe(context, ElectionEvent::LeaderResigned);
         }
         let Self { member, election, catch_up, reads, .. } = self;
         let is_leased = context.now < reads.promise_blocked_until(member, from);
-        let missing_leader = election.misses_leader(member, context.now) && !is_leased;
-        let would_lead = missing_leader && can_lead(context, member, catch_up) && !election.gives_way(context.now);
+        let missing_leader = election.is_leader_missing(member, context.now) && !is_leased;
+        let would_lead =
+            missing_leader && can_lead(context, member, catch_up) && !election.abstains_from_elections(context.now);
         let is_far_ahead = would_lead && is_far_ahead_of(member, commit_index);
         let is_silent = election.timer.is_leader_silent(context.now, member.response_timeout());
         if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
-            election.observe(context, Evidence::NoLeader);
+            election.observe(context, ElectionEvent::NoLeader);
         }
         let promised = member.promised();
         context.send_to(from, PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised });
-        election.progress.has_stopped_renewing |= is_leased
+        election.leader_progress.has_stopped_acknowledging |= is_leased
             && matches!(member.paxos.role(), Role::Follower)
             && election.is_leader_stalled(member, context.now);
     }
@@ -212,15 +214,15 @@ impl Replica {
         if missing_leader {
             pre_vote.missing.insert(from);
         }
-        self.conclude_pre_vote(context);
+        self.campaign_if_pre_vote_won(context);
     }
 
     /// Campaigns if the replies so far satisfy both conditions of the pre-vote.
-    fn conclude_pre_vote(&mut self, context: &mut StepContext) {
+    fn campaign_if_pre_vote_won(&mut self, context: &mut StepContext) {
         let Role::PreCandidate(pre_vote) = self.member.paxos.role() else { return };
         let quorums = self.member.quorums();
         let has_won = quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied);
-        if has_won && !self.election.gives_way(context.now) {
+        if has_won && !self.election.abstains_from_elections(context.now) {
             self.campaign(context, pre_vote.view);
         }
     }

@@ -15,7 +15,7 @@
 
 use super::{
     peer_paces::Pace,
-    timer::{BULK_GRACE_TIMEOUTS, Evidence},
+    timer::{BULK_GRACE_TIMEOUTS, ElectionEvent},
 };
 use crate::{
     ids::{NodeId, NodeSet},
@@ -93,7 +93,7 @@ impl Replica {
         self.measure_own_sync(context);
         let is_slow = self.update_timeouts(context.now);
         let uncommitted = Some(self.member.commit_index().next()).filter(|index| *index <= self.member.log().last());
-        let is_unchanged = core::mem::replace(&mut self.member.paces.uncommitted, uncommitted) == uncommitted;
+        let is_unchanged = core::mem::replace(&mut self.member.paces.first_uncommitted, uncommitted) == uncommitted;
         let is_stuck = self.member.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
         let interval = context.now.since(self.member.paces.pinged_at);
         if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
@@ -128,7 +128,7 @@ impl Replica {
 
     pub(crate) fn ping_received(&mut self, context: &mut StepContext, from: NodeId, ping: Ping) {
         if ping.is_candidate && matches!(self.member.paxos.role(), Role::Follower) {
-            self.election.observe(context, Evidence::CandidateHeard);
+            self.election.observe(context, ElectionEvent::CandidateContact);
         }
         self.measure_own_sync(context);
         context.send_to(

@@ -27,7 +27,7 @@ impl Pace {
 
 /// The measurements of one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Peer {
+pub(super) struct PeerPace {
     pub(super) round_trip: RecentMax,
     /// The peer's longest recent pause. The peer already reports a recent maximum, so the value is kept out of
     /// `round_trip`, where it would be remembered twice as long.
@@ -40,7 +40,7 @@ pub(super) struct Peer {
     pub(super) expires_at: Time,
 }
 
-impl Peer {
+impl PeerPace {
     pub(super) fn delay(&self) -> Nanos {
         self.round_trip.get().max(self.pause)
     }
@@ -50,14 +50,14 @@ impl Peer {
 pub(crate) struct Paces {
     /// The pace of the fastest quorum; zero while `election_timeout` is enough for every member.
     pub(super) quorum: Pace,
-    pub(super) peers: BTreeMap<NodeId, Peer>,
+    pub(super) peers: BTreeMap<NodeId, PeerPace>,
     /// The duration of this member's syncs; `None` if its disk has failed.
     pub(super) own_sync: Option<RecentMax>,
     /// The longest recent period in which this process did not run.
     pub(super) own_pause: RecentMax,
     pub(super) pinged_at: Time,
     /// The first uncommitted index at the previous retry, if the log had one.
-    pub(super) uncommitted: Option<Index>,
+    pub(super) first_uncommitted: Option<Index>,
 }
 
 impl Paces {
@@ -68,7 +68,7 @@ impl Paces {
     /// The members that respond and have a working disk, with their paces.
     pub(super) fn working_members(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
         let own_pace = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
-        let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
+        let pace = |peer: &PeerPace| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
         self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own_pace)
     }
 }

@@ -1,4 +1,5 @@
-//! The election deadline. The replica reports [`Evidence`], and [`ElectionTimer`] decides when to start an election.
+//! The election deadline. The replica reports [`ElectionEvent`], and [`ElectionTimer`] decides when to start an
+//! election.
 //!
 //! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the fastest quorum.
 //! The *response timeout* limits how long a peer may be silent. The *vote timeout* limits each step of a candidacy, and
@@ -22,11 +23,11 @@ pub(super) const BULK_GRACE_TIMEOUTS: u64 = 16;
 
 /// An observation that moves the election deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub(crate) enum ElectionEvent {
     /// The member begins to wait for a message from a leader, or for the replies to a pre-vote.
     WaitBegan,
     /// A message from the leader has arrived.
-    LeaderHeard,
+    LeaderContact,
     /// Bulk data moves on the link to the leader. Heartbeats may be queued behind it.
     BulkDataMoved,
     /// The leader has sent a pre-vote, so its bulk data no longer shows that it leads.
@@ -38,7 +39,7 @@ pub(crate) enum Evidence {
     /// A lease forbids a candidacy before this time.
     LeasedUntil(Time),
     /// A candidate is still syncing its own promise, before its first `Prepare`.
-    CandidateHeard,
+    CandidateContact,
     /// A candidacy has begun or made progress: this member's own, or the one that it has promised.
     CandidacyAdvanced,
     /// This candidate's own promise is durable. The timeout restarts, so that the others have all of it for their
@@ -52,7 +53,7 @@ pub(crate) enum Evidence {
 
 /// What the member is waiting for. That decides which timeout applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Awaited {
+enum WaitReason {
     #[default]
     Nothing,
     Response,
@@ -65,14 +66,14 @@ pub(crate) struct ElectionTimer {
     election_timeout: Nanos,
     /// The deadline in a fast cluster, where both timeouts equal `election_timeout`.
     deadline: Time,
-    waits_for: Awaited,
+    waits_for: WaitReason,
     /// When the current wait began.
     restarted_at: Time,
     /// When this member last heard from its leader.
     last_contact: Time,
     /// Set while the link to the leader is broken: the time by which the link would be back, if the leader is still
     /// alive.
-    reconnect_by: Option<Time>,
+    reconnect_deadline: Option<Time>,
     /// Until this time, bulk data from the leader counts as contact.
     bulk_contact_until: Time,
     busy_until: Time,
@@ -84,49 +85,49 @@ impl ElectionTimer {
     pub(super) fn new(options: &Options, now: Time, rng: &mut ChaCha8Rng) -> Self {
         let mut timer =
             Self { heartbeat: options.heartbeat, election_timeout: options.election_timeout, ..Self::default() };
-        timer.restart(now, rng, Awaited::Response);
+        timer.restart(now, rng, WaitReason::Response);
         timer
     }
 
     #[inline]
-    pub(super) fn observe(&mut self, now: Time, rng: &mut ChaCha8Rng, evidence: Evidence) {
+    pub(super) fn observe(&mut self, now: Time, rng: &mut ChaCha8Rng, evidence: ElectionEvent) {
         match evidence {
-            Evidence::WaitBegan => self.restart(now, rng, Awaited::Response),
-            Evidence::LeaderHeard => {
+            ElectionEvent::WaitBegan => self.restart(now, rng, WaitReason::Response),
+            ElectionEvent::LeaderContact => {
                 self.last_contact = now;
-                self.reconnect_by = None;
+                self.reconnect_deadline = None;
                 self.bulk_contact_until = now + self.election_timeout.times(BULK_GRACE_TIMEOUTS);
-                self.restart(now, rng, Awaited::Response);
+                self.restart(now, rng, WaitReason::Response);
             }
-            Evidence::BulkDataMoved if now < self.bulk_contact_until => {
+            ElectionEvent::BulkDataMoved if now < self.bulk_contact_until => {
                 self.last_contact = now;
-                self.restart(now, rng, Awaited::Response);
+                self.restart(now, rng, WaitReason::Response);
             }
-            Evidence::LinkBroke if self.reconnect_by.is_none() => {
+            ElectionEvent::LinkBroke if self.reconnect_deadline.is_none() => {
                 let reconnect_by = now + self.heartbeat.times(2).max(Nanos(self.election_timeout.0 / 4));
-                self.reconnect_by = Some(reconnect_by);
+                self.reconnect_deadline = Some(reconnect_by);
                 self.expire(self.deadline.min(reconnect_by + jitter(rng, self.heartbeat)));
             }
-            Evidence::BulkDataMoved | Evidence::LinkBroke => {}
-            Evidence::LeaderResigned => self.bulk_contact_until = Time::ZERO,
-            Evidence::NoLeader => self.expire(now),
+            ElectionEvent::BulkDataMoved | ElectionEvent::LinkBroke => {}
+            ElectionEvent::LeaderResigned => self.bulk_contact_until = Time::ZERO,
+            ElectionEvent::NoLeader => self.expire(now),
             // The lease grants of all members expire at about the same time, so add jitter.
-            Evidence::LeasedUntil(until) => self.expire(until + jitter(rng, self.heartbeat)),
-            Evidence::CandidateHeard => self.waits_for = Awaited::Votes,
-            Evidence::CandidacyAdvanced => self.restart(now, rng, Awaited::Votes),
-            Evidence::OwnPromiseSynced => {
+            ElectionEvent::LeasedUntil(until) => self.expire(until + jitter(rng, self.heartbeat)),
+            ElectionEvent::CandidateContact => self.waits_for = WaitReason::Votes,
+            ElectionEvent::CandidacyAdvanced => self.restart(now, rng, WaitReason::Votes),
+            ElectionEvent::OwnPromiseSynced => {
                 self.deadline = self.deadline + now.since(self.restarted_at);
                 self.restarted_at = now;
             }
-            Evidence::CandidacyTooSlow => {
+            ElectionEvent::CandidacyTooSlow => {
                 self.slow_candidacies = (self.slow_candidacies + 1).min(BACKOFF_DOUBLINGS_MAX)
             }
-            Evidence::ElectionEnded => self.slow_candidacies = 0,
+            ElectionEvent::ElectionEnded => self.slow_candidacies = 0,
         }
     }
 
     /// Records that all members are executing a batch that takes `duration`.
-    pub(super) fn expect_pause(&mut self, now: Time, duration: Nanos) {
+    pub(super) fn tolerate_silence(&mut self, now: Time, duration: Nanos) {
         self.busy_until = now + duration.min(EXECUTION_TIME_MAX);
     }
 
@@ -134,18 +135,19 @@ impl ElectionTimer {
     #[inline(always)]
     pub(super) fn deadline(&self, response_timeout: Nanos, vote_timeout: Nanos, has_leader: bool) -> Time {
         let timeout = match self.waits_for {
-            Awaited::Nothing => self.election_timeout,
-            Awaited::Response => response_timeout,
-            Awaited::Votes => vote_timeout.times(1 << self.slow_candidacies),
+            WaitReason::Nothing => self.election_timeout,
+            WaitReason::Response => response_timeout,
+            WaitReason::Votes => vote_timeout.times(1 << self.slow_candidacies),
         };
         let deadline = self.deadline + Nanos(timeout.0 - self.election_timeout.0);
-        if has_leader && self.reconnect_by.is_none() { deadline.max(self.busy_until) } else { deadline }
+        if has_leader && self.reconnect_deadline.is_none() { deadline.max(self.busy_until) } else { deadline }
     }
 
     /// Whether a follower counts its leader as failed.
     pub(super) fn is_leader_silent(&self, now: Time, response_timeout: Nanos) -> bool {
         let is_silent = now.since(self.last_contact) >= response_timeout;
-        self.reconnect_by.map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
+        self.reconnect_deadline
+            .map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
     }
 
     /// Until this time, members may be silent because they execute a long batch.
@@ -153,14 +155,14 @@ impl ElectionTimer {
         self.busy_until
     }
 
-    fn restart(&mut self, now: Time, rng: &mut ChaCha8Rng, waits_for: Awaited) {
+    fn restart(&mut self, now: Time, rng: &mut ChaCha8Rng, waits_for: WaitReason) {
         self.waits_for = waits_for;
         self.restarted_at = now;
         self.deadline = now + self.election_timeout + jitter(rng, self.election_timeout);
     }
 
     fn expire(&mut self, deadline: Time) {
-        self.waits_for = Awaited::Nothing;
+        self.waits_for = WaitReason::Nothing;
         self.deadline = deadline;
     }
 }
@@ -181,7 +183,7 @@ mod tests {
 
     /// A timer with a heartbeat of 50 ms and a timeout of 500 ms that has observed `events`. Their times are in
     /// milliseconds.
-    fn timer_after(events: &[(u64, Evidence)]) -> ElectionTimer {
+    fn timer_after(events: &[(u64, ElectionEvent)]) -> ElectionTimer {
         let rng = &mut ChaCha8Rng::seed_from_u64(0);
         let mut timer = ElectionTimer::new(&Options::default(), Time::ZERO, rng);
         events.iter().for_each(|(millis, evidence)| timer.observe(at(*millis), rng, *evidence));
@@ -195,12 +197,13 @@ mod tests {
 
     #[test]
     fn broken_link_shortens_the_wait_even_during_a_long_batch() {
-        let events = [(0, Evidence::LeaderHeard), (100, Evidence::LinkBroke), (150, Evidence::LeaderHeard)];
+        let events =
+            [(0, ElectionEvent::LeaderContact), (100, ElectionEvent::LinkBroke), (150, ElectionEvent::LeaderContact)];
         let mut broken = timer_after(&events[..2]);
         let mut restored = timer_after(&events);
         assert!((650..1150).contains(&deadline(&restored)));
         for timer in [&mut broken, &mut restored] {
-            timer.expect_pause(at(0), Nanos::secs(9));
+            timer.tolerate_silence(at(0), Nanos::secs(9));
         }
         assert!((225..275).contains(&deadline(&broken)) && deadline(&restored) == 9000);
         assert_eq!([224, 225].map(|now| broken.is_leader_silent(at(now), Nanos::millis(500))), [false, true]);
@@ -208,16 +211,18 @@ mod tests {
 
     #[test]
     fn bulk_data_counts_as_contact_only_for_a_while() {
-        let with_data_at =
-            |millis| deadline(&timer_after(&[(0, Evidence::LeaderHeard), (millis, Evidence::BulkDataMoved)]));
+        let with_data_at = |millis| {
+            deadline(&timer_after(&[(0, ElectionEvent::LeaderContact), (millis, ElectionEvent::BulkDataMoved)]))
+        };
         assert!(with_data_at(7999) > 8000 && with_data_at(8000) < 1000);
     }
 
     #[test]
     fn slow_candidacies_double_the_timeout_up_to_a_bound() {
         let seconds = |count| {
-            deadline(&timer_after(&[(0, Evidence::CandidacyTooSlow), (0, Evidence::CandidacyAdvanced)].repeat(count)))
-                / 1000
+            deadline(&timer_after(
+                &[(0, ElectionEvent::CandidacyTooSlow), (0, ElectionEvent::CandidacyAdvanced)].repeat(count),
+            )) / 1000
         };
         assert_eq!([1, 2, 3, 4].map(seconds), [4, 8, 16, 16]);
     }

@@ -44,7 +44,7 @@ use crate::{
         Replica,
         leader::Leader,
         member::{Member, Role},
-        membership::changes::is_changing,
+        membership::changes::is_change_in_progress,
         replication::{Replication, delegation::is_healthy},
         step_context::{StepContext, respond},
     },
@@ -97,7 +97,9 @@ impl Replica {
         if !self.member.paxos.has_recovered() {
             return false;
         }
-        let Some(to) = successors(&self.member, leader, &self.replication, context.now).next() else { return false };
+        let Some(to) = eligible_successors(&self.member, leader, &self.replication, context.now).next() else {
+            return false;
+        };
         self.hand_over(context, to, None);
         true
     }
@@ -122,23 +124,28 @@ impl Replica {
         if leader.successor.is_some() {
             return;
         }
-        self.election.backoff.observe_leader(now, member.id, role);
+        self.election.handover_backoff.observe_leader(now, member.id, role);
         // Wait for the leader's second sample of its commit index. By then the best successor has had time to respond
         // too.
-        let is_settled = || leader.has_samples() && member.paxos.has_recovered() && !is_changing(member, leader);
+        let is_settled = || {
+            leader.has_commit_index_sample() && member.paxos.has_recovered() && !is_change_in_progress(member, leader)
+        };
         if member.voters().iter().all(|id| member.role_of(id) >= role) || !is_settled() {
             return;
         }
         let is_fit = |id: &NodeId| leader.acks.get(id).is_some_and(|ack| ack.can_lead && !ack.is_repairing);
-        let mut fit: NodeSet = member.others().iter().filter(|id| is_fit(id) && is_healthy(member, now, *id)).collect();
+        let mut fit: NodeSet =
+            member.other_members().iter().filter(|id| is_fit(id) && is_healthy(member, now, *id)).collect();
         if !leader.is_disk_stalled && !self.is_repairing() {
             fit.insert(member.id);
         }
-        let is_wanted = |to: &NodeId| member.role_of(*to) < role && self.election.backoff.allows(now, *to);
-        let to = successors(member, leader, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
+        let is_wanted =
+            |to: &NodeId| member.role_of(*to) < role && self.election.handover_backoff.allows_handover_to(now, *to);
+        let to =
+            eligible_successors(member, leader, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
         if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
             context.emit_event(NodeEvent::HandingOver { to });
-            self.election.backoff.observe_leader(now, to, member.role_of(to));
+            self.election.handover_backoff.observe_leader(now, to, member.role_of(to));
             self.hand_over(context, to, None);
         }
     }
@@ -155,7 +162,8 @@ impl Replica {
     /// Returns the successor.
     pub(crate) fn transfer_before_removal(&mut self, context: &mut StepContext, staying: NodeSet) -> Option<NodeId> {
         let leader = self.member.paxos.leader()?;
-        let to = successors(&self.member, leader, &self.replication, context.now).find(|id| staying.contains(*id))?;
+        let to = eligible_successors(&self.member, leader, &self.replication, context.now)
+            .find(|id| staying.contains(*id))?;
         self.hand_over(context, to, None);
         Some(to)
     }
@@ -210,9 +218,12 @@ impl Replica {
             && self.requests.is_drained()
         {
             self.become_follower(context, StepDown::Transferred);
-            assert!(!self.member.leads(view), "has_resigned: a leader releases its lease only after it has resigned");
+            assert!(
+                !self.member.leads_view(view),
+                "has_resigned: a leader releases its lease only after it has resigned"
+            );
             if self.member.paxos.configuration().lease().is_some() {
-                context.send(self.member.others().without(to), PeerMessage::Released { view });
+                context.send(self.member.other_members().without(to), PeerMessage::Released { view });
             }
             context.send_to(to, PeerMessage::Transfer { view });
         }
@@ -239,7 +250,7 @@ impl Replica {
             return context.ignore(Ignored::Leased);
         }
         if self.member.role_of(from) < self.member.role_of(self.member.id) {
-            self.election.backoff.pause(context.now);
+            self.election.handover_backoff.pause(context.now);
         }
         self.member.followed_leader = None;
         self.campaign(context, self.election.next_view(&self.member));
@@ -259,7 +270,12 @@ impl Replica {
 
 /// The members that could take over at once, ordered by role and then by round-trip time. A new leader also lists the
 /// members that have had no time to respond, after the others.
-fn successors(member: &Member, leader: &Leader, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
+fn eligible_successors(
+    member: &Member,
+    leader: &Leader,
+    replication: &Replication,
+    now: Time,
+) -> impl Iterator<Item = NodeId> {
     let acks = &leader.acks;
     let eligible = |node: &NodeId| acks.get(node).is_none_or(|ack| ack.can_lead);
     let mut ready: Vec<NodeId> = replication
@@ -279,7 +295,7 @@ fn choose_successor(
     replication: &Replication,
     to: Option<NodeId>,
 ) -> Result<NodeId, Rejection> {
-    let Some(leader) = member.paxos.leader() else { return Err(member.not_leader()) };
+    let Some(leader) = member.paxos.leader() else { return Err(member.not_leader_rejection()) };
     let reject = |reason: String| Err(Rejection::NoTransfer(reason));
     if let Some(next) = leader.successor {
         return reject(format!("a transfer to {next} is under way"));
@@ -290,7 +306,7 @@ fn choose_successor(
     if member.paxos.epoch_boundary().is_some() {
         return reject("the configuration is changing".to_string());
     }
-    let mut eligible = successors(member, leader, replication, context.now);
+    let mut eligible = eligible_successors(member, leader, replication, context.now);
     let responds = |to| replication.peers_by_latency(member, context.now).any(|(_, node)| node == to);
     match to {
         Some(to) if to == member.id => reject(format!("{to} leads already")),

@@ -29,7 +29,7 @@ const DELAY_MAX: Nanos = Nanos::millis(1);
 /// A leader is busy if its recent batches had this many requests on average.
 const BUSY_REQUESTS: u64 = 8;
 /// The average batch size, in thousandths of a request, from which requests count as usually sharing a batch.
-const SHARED_THOUSANDTHS: u64 = 1500;
+const SHARED_BATCH_THOUSANDTHS: u64 = 1500;
 /// A client is assumed to be active if it sends its next request within this time after its previous request was
 /// executed.
 const THINK_TIME_MAX: Nanos = Nanos::millis(10);
@@ -42,7 +42,7 @@ const AVERAGE_WEIGHT: u64 = 7;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchDelay {
     /// Maximum number of requests in progress at once, in the previous period and in the current one.
-    peaks: [usize; 2],
+    peak_requests: [usize; 2],
     /// Batches proposed in this period.
     batches: usize,
     /// Moving average of the time from proposal to execution.
@@ -52,23 +52,23 @@ pub(crate) struct BatchDelay {
     /// Moving average of the number of requests in a batch, in thousandths.
     average_requests: u64,
     /// When the last batch was executed.
-    last_executed: Time,
+    last_executed_at: Time,
 }
 
 impl BatchDelay {
     /// Records that a request has arrived, so that `in_flight` requests are now in progress.
     pub(super) fn record_arrival(&mut self, now: Time, in_flight: usize) {
-        if in_flight == 1 && now.since(self.last_executed) > THINK_TIME_MAX {
-            self.peaks = [0; 2];
+        if in_flight == 1 && now.since(self.last_executed_at) > THINK_TIME_MAX {
+            self.peak_requests = [0; 2];
         }
-        self.peaks[1] = self.peaks[1].max(in_flight);
+        self.peak_requests[1] = self.peak_requests[1].max(in_flight);
     }
 
     /// Records that a batch is proposed.
     pub(super) fn record_proposal(&mut self) {
         self.batches += 1;
         if self.batches == BATCHES_PER_PERIOD {
-            self.peaks = [self.peaks[1], 0];
+            self.peak_requests = [self.peak_requests[1], 0];
             self.batches = 0;
         }
     }
@@ -79,7 +79,7 @@ impl BatchDelay {
         let add = |average: &mut u64, value: u64| {
             *average = average.saturating_mul(AVERAGE_WEIGHT).saturating_add(value) / (AVERAGE_WEIGHT + 1);
         };
-        self.last_executed = now;
+        self.last_executed_at = now;
         add(&mut self.average_latency.0, latency.0);
         add(&mut self.average_sync.0, sync.0);
         add(&mut self.average_requests, 1000 * requests as u64);
@@ -88,14 +88,14 @@ impl BatchDelay {
     /// Until when a batch waits, if its first request arrived at `since` and `in_flight` requests are in progress.
     pub(super) fn ends_at(&self, since: Time, in_flight: usize) -> Time {
         let half = |duration: Nanos| DELAY_MAX.min(Nanos(duration.0 / 2));
-        if in_flight >= self.peaks[0].max(self.peaks[1]) {
+        if in_flight >= self.peak_requests[0].max(self.peak_requests[1]) {
             since
         } else if self.average_requests >= 1000 * BUSY_REQUESTS {
             since + half(self.average_latency).times(4)
-        } else if self.average_requests >= SHARED_THOUSANDTHS {
+        } else if self.average_requests >= SHARED_BATCH_THOUSANDTHS {
             since + half(self.average_latency)
         } else {
-            since.min(self.last_executed) + half(self.average_sync)
+            since.min(self.last_executed_at) + half(self.average_sync)
         }
     }
 }

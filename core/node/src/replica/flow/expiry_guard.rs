@@ -50,18 +50,18 @@ const DRIFT_DIVISOR: u64 = 1000;
 #[derive(Clone, Copy, Debug)]
 struct Execution {
     log_time: Time,
-    at: Time,
+    executed_at: Time,
 }
 
 impl Execution {
     /// The log time at `now`, if log time had only started to run at this execution.
     fn log_time_at(&self, now: Time) -> Time {
-        self.log_time + now.since(self.at)
+        self.log_time + now.since(self.executed_at)
     }
 
     /// The inverse of [`Execution::log_time_at`].
-    fn reaches_at(&self, log_time: Time) -> Time {
-        self.at + log_time.since(self.log_time)
+    fn local_time_at(&self, log_time: Time) -> Time {
+        self.executed_at + log_time.since(self.log_time)
     }
 }
 
@@ -88,18 +88,18 @@ impl ExecutionDelay {
     #[inline]
     pub(super) fn record_execution(&mut self, now: Time, index: Index, log_time: Time) {
         let is_slowest = self.slowest.is_none_or(|slowest| {
-            let drift = Nanos(now.since(slowest.at).0 / DRIFT_DIVISOR);
+            let drift = Nanos(now.since(slowest.executed_at).0 / DRIFT_DIVISOR);
             log_time <= slowest.log_time_at(now) + drift
         });
         if is_slowest && index > self.ignored_through {
-            self.slowest = Some(Execution { log_time, at: now });
+            self.slowest = Some(Execution { log_time, executed_at: now });
         }
     }
 }
 
 /// A batch with commands that this leader has proposed and not executed.
 #[derive(Clone, Copy, Debug)]
-struct Proposed {
+struct ProposedExpiry {
     index: Index,
     ttl: Nanos,
     /// The earliest expiry that the batch can set.
@@ -108,7 +108,7 @@ struct Proposed {
 
 /// Executed batches that may have set expiries from `expiry` on, and the most delayed of their executions.
 #[derive(Clone, Copy, Debug)]
-struct Executed {
+struct ExecutedExpiry {
     expiry: Time,
     execution: Execution,
 }
@@ -126,10 +126,10 @@ struct Deferral {
 pub(crate) struct ExpiryGuard {
     /// The batches that rule 1 applies to, in the order of their indexes. There are at most as many as there are
     /// batches in progress.
-    proposed: VecDeque<Proposed>,
+    proposed: VecDeque<ProposedExpiry>,
     /// The entries for rule 2. Both their expiries and their delays increase, because an entry that would break this
     /// order is implied by another one.
-    executed: Vec<Executed>,
+    executed: Vec<ExecutedExpiry>,
     deferral: Deferral,
 }
 
@@ -139,7 +139,9 @@ impl ExpiryGuard {
         let mut guard = Self::default();
         if let Some(slowest) = delay.slowest {
             let log_time = slowest.log_time_at(now).max(log_time - INHERITED_DELAY_MAX);
-            guard.executed.push(Executed { expiry: Time::ZERO, execution: Execution { log_time, at: now } });
+            guard
+                .executed
+                .push(ExecutedExpiry { expiry: Time::ZERO, execution: Execution { log_time, executed_at: now } });
         }
         guard
     }
@@ -151,18 +153,18 @@ impl ExpiryGuard {
 
     /// Records a proposal whose commands start or renew nothing shorter than `ttl`.
     pub(super) fn record_proposal(&mut self, index: Index, log_time: Time, ttl: Nanos) {
-        self.proposed.push_back(Proposed { index, ttl, expiry: log_time + ttl });
+        self.proposed.push_back(ProposedExpiry { index, ttl, expiry: log_time + ttl });
     }
 
     /// Records that all batches up to `index` are executed, which has resulted in `log_time`.
     pub(super) fn record_execution(&mut self, now: Time, index: Index, log_time: Time) {
-        while let Some(Proposed { expiry, .. }) = self.proposed.pop_front_if(|proposed| proposed.index <= index) {
-            self.insert(now, Executed { expiry, execution: Execution { log_time, at: now } });
+        while let Some(ProposedExpiry { expiry, .. }) = self.proposed.pop_front_if(|proposed| proposed.index <= index) {
+            self.insert(now, ExecutedExpiry { expiry, execution: Execution { log_time, executed_at: now } });
         }
     }
 
-    fn insert(&mut self, now: Time, new: Executed) {
-        let implies = |entry: &Executed, other: &Executed| {
+    fn insert(&mut self, now: Time, new: ExecutedExpiry) {
+        let implies = |entry: &ExecutedExpiry, other: &ExecutedExpiry| {
             entry.expiry <= other.expiry && entry.execution.log_time_at(now) <= other.execution.log_time_at(now)
         };
         if self.executed.iter().any(|old| implies(old, &new)) {
@@ -178,7 +180,7 @@ impl ExpiryGuard {
     }
 
     /// The highest timestamp that rules 1 and 2 allow now. Nothing in the executed state expires before `next_expiry`.
-    pub(super) fn limit(&self, now: Time, next_expiry: Time) -> Time {
+    pub(super) fn timestamp_limit(&self, now: Time, next_expiry: Time) -> Time {
         let proposed = self.proposed.iter().map(|proposed| just_before(proposed.expiry));
         let executed = self
             .executed
@@ -187,13 +189,14 @@ impl ExpiryGuard {
         proposed.chain(executed).min().unwrap_or(Time::NEVER)
     }
 
-    /// The local time at which [`ExpiryGuard::limit`] reaches `target`; `None` if a batch must be executed first.
+    /// The local time at which [`ExpiryGuard::timestamp_limit`] reaches `target`; `None` if a batch must be executed
+    /// first.
     pub(super) fn allows_at(&self, target: Time, next_expiry: Time) -> Option<Time> {
         if self.proposed.iter().any(|proposed| proposed.expiry <= target) {
             return None;
         }
         let binding = self.executed.iter().filter(|executed| executed.expiry.max(next_expiry) <= target);
-        Some(binding.map(|executed| executed.execution.reaches_at(target)).max().unwrap_or(Time::ZERO))
+        Some(binding.map(|executed| executed.execution.local_time_at(target)).max().unwrap_or(Time::ZERO))
     }
 
     /// Applies rule 3 to the timestamp `wanted`, and returns the timestamp to use. `queued` yields the urgent commands
@@ -219,7 +222,7 @@ impl ExpiryGuard {
     }
 
     /// Drops the entries that no longer matter because log time has reached `timestamp`.
-    pub(super) fn log_time_reached(&mut self, timestamp: Time) {
+    pub(super) fn prune_up_to(&mut self, timestamp: Time) {
         let reached = self.executed.partition_point(|executed| just_before(executed.expiry) <= timestamp);
         // Among these, the last one has the longest delay.
         self.executed.drain(..reached.saturating_sub(1));
@@ -243,14 +246,14 @@ mod tests {
     fn ttl_counts_from_the_execution() {
         let mut guard = ExpiryGuard::default();
         guard.record_proposal(Index(1), at(10), Nanos::secs(5));
-        assert_eq!(guard.limit(at(900), Time::NEVER), just_before(at(15)));
+        assert_eq!(guard.timestamp_limit(at(900), Time::NEVER), just_before(at(15)));
         assert_eq!(guard.allows_at(at(15), Time::NEVER), None);
         guard.record_execution(at(900), Index(1), at(10));
-        assert_eq!(guard.limit(at(904), at(15)), just_before(at(15)));
+        assert_eq!(guard.timestamp_limit(at(904), at(15)), just_before(at(15)));
         assert_eq!(guard.allows_at(at(15), at(15)), Some(at(905)));
-        assert_eq!(guard.limit(at(905), at(15)), at(15));
+        assert_eq!(guard.timestamp_limit(at(905), at(15)), at(15));
         // The lease was refreshed meanwhile.
-        assert_eq!(guard.limit(at(904), at(19)), just_before(at(19)));
+        assert_eq!(guard.timestamp_limit(at(904), at(19)), just_before(at(19)));
     }
 
     #[test]
@@ -261,7 +264,7 @@ mod tests {
         let timestamp = just_before(at(5));
         // Growing TTLs keep each entry from being implied by another one.
         for number in 2..100 {
-            guard.log_time_reached(timestamp);
+            guard.prune_up_to(timestamp);
             guard.record_proposal(Index(number), timestamp, Nanos::secs(number));
             guard.record_execution(at(906) + Nanos::millis(number), Index(number), timestamp);
         }

@@ -35,7 +35,7 @@
 //! queued twice is executed once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, Queued, Request, reject, shed},
+    admission::{Backlog, BatchCapacity, QueuedRequest, Request, reject, shed},
     request_queue::{HasExecuted, omit_executed_payload},
     waiter::Waiter,
 };
@@ -76,7 +76,7 @@ pub(crate) struct Forwards {
     /// The early results that a report has just referred to. The node passes them on in the same step.
     reported_results: Vec<(Waiter, CommandResult)>,
     /// Number of waiting clients in `sent` and `proposed`.
-    waiting: usize,
+    waiter_count: usize,
     /// Every batch up to this index has been executed.
     applied: Index,
     /// The configuration change that is waiting for the leader's response. Only one is forwarded at a time.
@@ -158,7 +158,7 @@ impl Forwards {
             proposed,
             early_results: BTreeMap::new(),
             reported_results: Vec::new(),
-            waiting: 0,
+            waiter_count: 0,
             applied: Index::ZERO,
             change: None,
             observed_view: View::ZERO,
@@ -184,7 +184,7 @@ impl Forwards {
 
     #[inline]
     fn is_idle(&self) -> bool {
-        self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty() && self.change.is_none()
+        self.waiter_count == 0 && self.backlog.len() == 0 && self.sent.is_empty() && self.change.is_none()
     }
 
     /// The clients whose commands were sent to the leader.
@@ -194,7 +194,7 @@ impl Forwards {
     }
 
     pub(crate) fn audit(&self) -> AuditResult {
-        audit::compare("waiters of forwarded commands", self.waiting, self.waiters().count())?;
+        audit::compare("waiters of forwarded commands", self.waiter_count, self.waiters().count())?;
         let is_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
         audit::require(is_released, "an answered message occupies the send window")?;
         let are_all_unexecuted = self.proposed.keys().all(|index| *index > self.applied);
@@ -227,13 +227,13 @@ impl Forwards {
             removed.extend(commands.extract_if(.., matches).map(|command| command.waiter));
             !commands.is_empty()
         });
-        removed.iter().for_each(|waiter| self.finish(waiter));
+        removed.iter().for_each(|waiter| self.finish_waiter(waiter));
         removed
     }
 
-    fn finish(&mut self, waiter: &Waiter) {
-        self.waiting -= 1;
-        self.backlog.finish(waiter);
+    fn finish_waiter(&mut self, waiter: &Waiter) {
+        self.waiter_count -= 1;
+        self.backlog.finish_waiter(waiter);
     }
 
     /// Rejects the commands whose batch has an index up to `index`. A snapshot has replaced those batches, so their
@@ -268,7 +268,8 @@ impl Forwards {
     #[cold]
     pub(crate) fn redirect_clients(&mut self, context: &mut StepContext, member: &Member, keeps_urgent: bool) {
         let leader = member.other_leader();
-        let should_move = |waiter: &Waiter, is_urgent: bool| waiter.can_change_member() && !(keeps_urgent && is_urgent);
+        let should_move =
+            |waiter: &Waiter, is_urgent: bool| waiter.can_follow_redirect() && !(keeps_urgent && is_urgent);
         self.backlog.redirect(context, leader, |request| should_move(&request.waiter, request.is_urgent));
         for waiter in self.remove(|command| should_move(command.waiter, command.is_urgent)) {
             reject(context, waiter, Rejection::Deposed { leader });
@@ -277,7 +278,9 @@ impl Forwards {
 
     /// The result of the command at `offset` of a report, if its batch has been executed.
     fn early_result(&self, outcome: &ForwardOutcome, offset: usize, waiter: &Waiter) -> Option<CommandResult> {
-        let ForwardOutcome::Proposed { index, digest, at: first_position, .. } = *outcome else { return None };
+        let ForwardOutcome::Proposed { index, digest, batch_position: first_position, .. } = *outcome else {
+            return None;
+        };
         let early_result = self.early_results.get(&(index, first_position as usize + offset))?;
         ((early_result.digest, early_result.write) == (digest, waiter.write())).then(|| early_result.result.clone())
     }
@@ -300,8 +303,8 @@ impl Forwards {
 
     /// Queues a command for the leader. Returns the request if this replica does not forward it.
     pub(super) fn forward(&mut self, context: &mut StepContext, member: &Member, request: Request) -> Option<Request> {
-        let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for(connection));
-        if !is_forwarded || member.forwards_to().is_none() {
+        let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for_client(connection));
+        if !is_forwarded || member.forwarding_target().is_none() {
             return Some(request);
         }
         // This replica replies only after it has executed the command itself, so its own lag counts as queueing delay.
@@ -310,7 +313,7 @@ impl Forwards {
         let lag = first.map_or(Nanos::ZERO, |(_, first)| context.now.since(first.at));
         if request.is_urgent
             && redirects_while_lagging(member)
-            && request.waiter.can_change_member()
+            && request.waiter.can_follow_redirect()
             && lag > member.timeout()
         {
             // This replica lags, so its reply might come too late to keep a session or a lease alive. The client is
@@ -320,7 +323,7 @@ impl Forwards {
         if !request.is_urgent && lag > request.delay_max(context.now, member.timeout()) {
             shed(context, request.waiter, member.options.election_timeout);
         } else {
-            self.backlog.admit(context, &member.options, self.waiting, request);
+            self.backlog.admit(context, &member.options, self.waiter_count, request);
         }
         None
     }
@@ -330,7 +333,7 @@ impl Forwards {
         if self.is_idle() {
             return;
         }
-        let Some(leader) = member.forwards_to() else {
+        let Some(leader) = member.forwarding_target() else {
             return self.reject_all(context, &member.options, member.other_leader());
         };
         self.backlog.expire_front(context);
@@ -350,7 +353,7 @@ impl Forwards {
         let mut batch = BatchBuilder::default();
         let mut waiters = Vec::new();
         let mut timeouts = Vec::new();
-        let take = |Queued { mut request, .. }| {
+        let take = |QueuedRequest { mut request, .. }| {
             omit_executed_payload(&mut request.command, has_executed);
             batch.push_with_caller(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
@@ -362,7 +365,7 @@ impl Forwards {
         } else {
             backlog.take_ordinary(context, options, number, &mut capacity, &|_, _| Nanos::ZERO, take);
         }
-        self.waiting += waiters.len();
+        self.waiter_count += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
         let nonce = (member.sender_incarnation(), number);
         let batch = batch.finish(Timestamp::without_leader(Time::ZERO));
@@ -376,7 +379,7 @@ impl Forwards {
     ///
     /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
     /// would only add load.
-    pub(crate) fn time_out(&mut self, context: &mut StepContext, member: &Member) {
+    pub(crate) fn time_out_commands(&mut self, context: &mut StepContext, member: &Member) {
         if self.is_idle() {
             return;
         }
@@ -395,7 +398,7 @@ impl Forwards {
         let should_redirect = |command: &InFlight| {
             redirects
                 && command.is_urgent
-                && command.waiter.can_change_member()
+                && command.waiter.can_follow_redirect()
                 && command.index.is_some_and(|index| index <= commit_index)
                 && now.since(command.since) > lag_max
         };
@@ -439,7 +442,7 @@ impl Forwards {
             self.sent.remove(&nonce.1);
         }
         self.acknowledge(context.now, nonce.1, is_urgent);
-        if let ForwardOutcome::Proposed { index, digest, at: first_position, .. } = outcome
+        if let ForwardOutcome::Proposed { index, digest, batch_position: first_position, .. } = outcome
             && index > self.applied
         {
             context.emit_event(NodeEvent::ForwardProposed { index });
@@ -459,11 +462,11 @@ impl Forwards {
         // this replica executed that index before the report arrived.
         let rejection = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Rejection::Overloaded { retry_after },
-            ForwardOutcome::Invalid { why: ref reason, .. } => Rejection::Invalid((**reason).into()),
+            ForwardOutcome::Invalid { ref reason, .. } => Rejection::Invalid((**reason).into()),
             _ => Rejection::Deposed { leader },
         };
         for (offset, waiter) in waiters {
-            self.finish(&waiter);
+            self.finish_waiter(&waiter);
             match self.early_result(&outcome, offset, &waiter) {
                 Some(result) => self.reported_results.push((waiter, result)),
                 None => reject(context, waiter, rejection.clone()),
@@ -511,7 +514,7 @@ impl Forwards {
             return Vec::new();
         }
         let Some(proposed) = self.proposed.remove(&index) else { return Vec::new() };
-        proposed.commands.iter().for_each(|command| self.finish(&command.waiter));
+        proposed.commands.iter().for_each(|command| self.finish_waiter(&command.waiter));
         let batch = member.log().committed(index).expect("executed entries are committed");
         let leader = member.other_leader();
         let commands: Vec<_> = batch.commands().collect();
@@ -529,12 +532,12 @@ impl Forwards {
 impl Member {
     /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
     /// applies to commands, and to reads that need the leader.
-    pub(crate) fn forwards_for(&self, connection: ConnectionId) -> bool {
+    pub(crate) fn forwards_for_client(&self, connection: ConnectionId) -> bool {
         self.options.participant != Participant::Redirect || connection.is_local()
     }
 
     /// The leader to forward commands and read index requests to, if this replica follows one.
-    pub(crate) fn forwards_to(&self) -> Option<NodeId> {
+    pub(crate) fn forwarding_target(&self) -> Option<NodeId> {
         let Member { links, options, epochs, .. } = self;
         let may_forward = links.votes() || options.participant != Participant::Redirect && !epochs.is_removed;
         self.other_leader().filter(|leader| may_forward && self.is_running() && links.is_verified(*leader))
@@ -570,7 +573,7 @@ impl Replica {
         context.emit_event(NodeEvent::ForwardQueued { from, commands: batch.len() as u32 });
         let backlog = &self.requests.backlog;
         let will_wait =
-            backlog.is_congested(context.now) || backlog.send_window().base() > backlog.send_window().target();
+            backlog.is_congested(context.now) || backlog.send_window().base() > backlog.send_window().target_delay();
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {

@@ -100,7 +100,7 @@ impl LogClock {
 
     /// Advances the clock by one step for a commit. The latency of the commit changes only later steps, so log time
     /// never goes back.
-    pub(crate) fn committed(&mut self, now: Time, proposed_at: Time) {
+    pub(crate) fn record_commit(&mut self, now: Time, proposed_at: Time) {
         self.advance(now);
         let latency = now.since(proposed_at);
         let [newest, second, _] = self.latencies;
@@ -122,12 +122,12 @@ impl LogClock {
         lifetimes: &dyn Lifetimes,
     ) {
         let reading = self.read(now);
-        let mut allowed = reading.min(self.guard.limit(now, expiries.next())).max(self.last_timestamp);
+        let mut allowed = reading.min(self.guard.timestamp_limit(now, expiries.next())).max(self.last_timestamp);
         if allowed >= expiries.next() {
             allowed = self.guard.defer_for_queued(now, self.last_timestamp, allowed, queued, lifetimes);
         }
         self.waited = self.waited + reading.since(allowed);
-        self.guard.log_time_reached(allowed);
+        self.guard.prune_up_to(allowed);
     }
 
     /// Issues log time for a batch proposed now.
@@ -148,7 +148,7 @@ impl LogClock {
     /// The local time of the next tick. Returns `None` if no tick is needed within the current step, or if a batch in
     /// flight already advances log time far enough.
     #[inline]
-    pub(super) fn tick_at(&self, expiries: &Expiries) -> Option<Time> {
+    pub(super) fn next_tick_at(&self, expiries: &Expiries) -> Option<Time> {
         let &Expiries { log_time, session, service } = expiries;
         let time_as_leader = log_time.since(self.start).max(FIRST_INTERVAL);
         let service = service.map(|expiry| log_time + tick_interval(expiry.since(log_time)).min(time_as_leader));
@@ -178,10 +178,10 @@ mod tests {
         let mut expiries = Expiries { log_time: Time::ZERO, session: session.map(at), service: service.map(at) };
         let is_tick = |second: &u64| {
             clock.advance(at(*second));
-            let is_due = clock.tick_at(&expiries).is_some_and(|tick| tick <= at(*second));
+            let is_due = clock.next_tick_at(&expiries).is_some_and(|tick| tick <= at(*second));
             if is_due {
                 let timestamp = clock.timestamp(at(*second));
-                assert_eq!((timestamp, clock.tick_at(&expiries)), (at(*second), None));
+                assert_eq!((timestamp, clock.next_tick_at(&expiries)), (at(*second), None));
                 expiries.log_time = timestamp;
             }
             is_due
@@ -203,14 +203,14 @@ mod tests {
     #[test]
     fn leader_that_lasts_less_than_a_second_advances_log_time() {
         let expiries = Expiries { service: Some(at(60)), ..Expiries::default() };
-        let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).tick_at(&expiries);
+        let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).next_tick_at(&expiries);
         assert_eq!(tick, Some(at(5) + Nanos::millis(125)));
     }
 
     /// The log time that an outage adds after these proposals and commits, in seconds.
     fn step_after(commits: &[(u64, u64)]) -> u64 {
         let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
-        commits.iter().for_each(|&(proposed, committed)| clock.committed(at(committed), at(proposed)));
+        commits.iter().for_each(|&(proposed, committed)| clock.record_commit(at(committed), at(proposed)));
         clock.read(at(1000)).since(clock.reading.0).0 / Nanos::secs(1).0
     }
 
@@ -237,7 +237,7 @@ mod tests {
     fn time_without_a_commit_counts_as_one_step() {
         let mut clock = LogClock::new(at(7), Time::ZERO, &Options::default());
         assert_eq!([100, 101, 102].map(|second| clock.timestamp(at(second))), [at(8); 3]);
-        assert_eq!(clock.tick_at(&Expiries { log_time: at(7), session: Some(at(9)), service: None }), None);
+        assert_eq!(clock.next_tick_at(&Expiries { log_time: at(7), session: Some(at(9)), service: None }), None);
         clock.advance(at(103));
         assert_eq!(clock.timestamp(at(108)), at(9));
     }

@@ -55,7 +55,8 @@ impl Replica {
         let waiter = request.waiter;
         let Some(leader) = self.member.paxos.leader() else {
             if let Some(request) = self.forwards.forward(context, &self.member, request) {
-                let rejection = if self.member.is_running() { self.member.not_leader() } else { Rejection::NotReady };
+                let rejection =
+                    if self.member.is_running() { self.member.not_leader_rejection() } else { Rejection::NotReady };
                 reject(context, request.waiter, rejection);
             }
             return;
@@ -99,11 +100,11 @@ impl Replica {
     /// Sets the time of day that the next proposals carry, and detects whether it has jumped. `recorded` is the time in
     /// the state. A new leader cannot distinguish a forward jump from an idle period, so it reports one only if the
     /// members' clocks disagree.
-    pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
+    pub(crate) fn set_wall_clock_time(&mut self, now: ClusterTime, recorded: UnixTime) {
         if self.member.paxos.has_recovered()
             && let Some(leader) = self.member.paxos.leader_mut()
         {
-            leader.has_stepped |= match leader.time_of_day.replace(now) {
+            leader.has_clock_stepped |= match leader.wall_clock_time.replace(now) {
                 Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
                 None => now.is_disputed || recorded.since(now.time) > UnixTime::TOLERANCE,
             };
@@ -116,7 +117,9 @@ impl Replica {
         let next = leader.next_index();
         let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
         let tick_due = || {
-            must_fill_index() || leader.has_stepped || self.tick_at(leader, expiries).is_some_and(|tick| now >= tick)
+            must_fill_index()
+                || leader.has_clock_stepped
+                || self.next_tick_at(leader, expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
             (leader.start_batch.is_some() && window_has_capacity(&self.member, leader)).then_some(NextProposal::Start)
@@ -142,8 +145,8 @@ impl Replica {
     /// When log time needs a tick. None is needed while an urgent command is queued, because that command may hold log
     /// time back, and its own batch replaces the tick.
     #[inline]
-    fn tick_at(&self, leader: &Leader, expiries: &Expiries) -> Option<Time> {
-        leader.clock.tick_at(expiries).filter(|_| self.requests.backlog.urgent_since().is_none())
+    fn next_tick_at(&self, leader: &Leader, expiries: &Expiries) -> Option<Time> {
+        leader.clock.next_tick_at(expiries).filter(|_| self.requests.backlog.urgent_since().is_none())
     }
 
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
@@ -158,16 +161,16 @@ impl Replica {
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
-    pub(super) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
+    pub(super) fn next_proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let leader = self.member.paxos.leader()?;
         if !self.member.paxos.has_recovered() || !window_has_capacity(&self.member, leader) {
             return None;
         }
-        Time::earlier(self.tick_at(leader, expiries), self.batch_ready_at(now))
+        Time::earlier(self.next_tick_at(leader, expiries), self.batch_ready_at(now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
-    pub(super) fn propose_ready(
+    pub(super) fn propose_ready_batches(
         &mut self,
         context: &mut StepContext,
         expiries: &Expiries,
@@ -194,7 +197,7 @@ impl Replica {
                 NextProposal::Queued => {
                     let timestamp = leader.timestamp(context.now);
                     let inputs = BatchInputs { index, timestamp, has_executed, execution_time, has_lagging_learner };
-                    let (batch, origin) = self.requests.cut_batch(context, &self.member.options, &inputs);
+                    let (batch, origin) = self.requests.build_next_batch(context, &self.member.options, &inputs);
                     leader.clock.record_proposal(index, &batch, lifetimes);
                     (batch, origin)
                 }
@@ -208,7 +211,7 @@ impl Replica {
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
-    pub fn schedule_start(&mut self, start: Batch) {
+    pub fn schedule_start_batch(&mut self, start: Batch) {
         if let Some(leader) = self.member.paxos.leader_mut() {
             leader.start_batch = Some(start);
         }
@@ -237,13 +240,13 @@ impl Replica {
         }
         let view = leader.view;
         context.emit_event(NodeEvent::WindowOpened { view, commit_index });
-        self.heartbeat_due(context);
+        self.on_heartbeat_timer(context);
     }
 
     /// Records that the batch at `index`, which has commands, was executed at `log_time`. The TTLs that the batch has
     /// set count from now.
     #[inline]
-    pub(crate) fn start_ttls(&mut self, now: Time, index: Index, log_time: Time) {
+    pub(crate) fn record_ttl_start(&mut self, now: Time, index: Index, log_time: Time) {
         self.execution_delay.record_execution(now, index, log_time);
         if let Some(leader) = self.member.paxos.leader_mut() {
             leader.clock.guard.record_execution(now, index, log_time);

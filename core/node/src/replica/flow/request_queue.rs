@@ -21,7 +21,7 @@
 //! Both measures merely save bytes. Even without them, sessions ensure that a write takes effect only once.
 
 use super::{
-    admission::{Backlog, BatchCapacity, ExecutionTime, Queued, Request, reject},
+    admission::{Backlog, BatchCapacity, ExecutionTime, QueuedRequest, Request, reject},
     batch_delay::BatchDelay,
     waiter::{Waiter, report_positions},
 };
@@ -88,7 +88,7 @@ struct ProposedBatch {
     batch: Batch,
     /// When the batch's first command arrived.
     first_arrival: Time,
-    proposed: Time,
+    proposed_at: Time,
     /// When the batch became durable on this disk.
     durable: Option<Time>,
 }
@@ -97,15 +97,15 @@ impl ProposedBatch {
     /// The trace event for a slow batch. It reports the time spent in the queue, in the disk sync and in consensus.
     #[cold]
     fn slow_event(&self, now: Time, batch: &Batch) -> NodeEvent {
-        let durable = self.durable.unwrap_or(self.proposed);
+        let durable = self.durable.unwrap_or(self.proposed_at);
         let first = batch.commands_with_callers().next();
         let first = first.map(|(caller, command)| (caller.to_caller(), command.payload().unwrap_or_default().to_vec()));
         NodeEvent::Slow {
             index: self.index,
             requests: self.batch.len() as u32,
             first: first.unwrap_or_default().into(),
-            queue: self.proposed.since(self.first_arrival),
-            sync: durable.since(self.proposed),
+            queue: self.proposed_at.since(self.first_arrival),
+            sync: durable.since(self.proposed_at),
             consensus: now.since(durable),
         }
     }
@@ -215,7 +215,7 @@ impl RequestQueue {
     ///   follower that forwarded the commands of this batch.
     /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
     ///   thrifty mode: see [`needs_index_first`].
-    pub(super) fn cut_batch(
+    pub(super) fn build_next_batch(
         &mut self,
         context: &mut StepContext,
         options: &Options,
@@ -230,8 +230,8 @@ impl RequestQueue {
         let first_arrival = backlog.since().unwrap_or(now);
         let is_congested = backlog.is_congested(now);
         let mut origin = None;
-        let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
-            if let Some((follower, ..)) = waiter.forwarded_as()
+        let mut take = |QueuedRequest { request: Request { waiter, caller, mut command, .. }, .. }| {
+            if let Some((follower, ..)) = waiter.forward_origin()
                 && match options.delegate {
                     Delegate::None => options.thrifty,
                     Delegate::Rotate(_) => true,
@@ -270,7 +270,7 @@ impl RequestQueue {
             index,
             batch: batch.clone(),
             first_arrival,
-            proposed: now,
+            proposed_at: now,
             durable: None,
         });
         (batch, origin.or(capacity.origin.flatten()))
@@ -293,7 +293,7 @@ impl RequestQueue {
         if let Throttle::BusySince(since) = self.throttle
             && self.backlog.send_window().in_flight() == 0
         {
-            let pause_max = self.backlog.send_window().target().times(PAUSE_FACTOR_MAX);
+            let pause_max = self.backlog.send_window().target_delay().times(PAUSE_FACTOR_MAX);
             self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(pause_max));
         }
     }
@@ -304,7 +304,9 @@ impl RequestQueue {
     fn ordinary_permitted_at(&self, now: Time) -> Option<Time> {
         match self.throttle {
             Throttle::PausedUntil(until) => Some(until),
-            Throttle::BusySince(since) => (now.since(since) < self.backlog.send_window().target()).then_some(since),
+            Throttle::BusySince(since) => {
+                (now.since(since) < self.backlog.send_window().target_delay()).then_some(since)
+            }
         }
     }
 
@@ -328,7 +330,7 @@ impl RequestQueue {
     /// of its command, and will see which batch is committed there.
     fn reject_proposed(&mut self, context: &mut StepContext, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
-            self.backlog.finish(&waiter);
+            self.backlog.finish_waiter(&waiter);
             if waiter.connection().is_some() {
                 reject(context, waiter, Rejection::Deposed { leader });
             }
@@ -337,7 +339,7 @@ impl RequestQueue {
 
     /// Removes the queued commands of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.backlog.forget_all_but_closes(connection);
+        self.backlog.forget_except_session_closes(connection);
     }
 
     /// The recipients of the results of the batch executed at `index`. If this leader proposed a different batch there,
@@ -355,8 +357,8 @@ impl RequestQueue {
             return self.waiters.drain(..0);
         };
         assert!(first.index == index, "batches are applied in the order of their proposal");
-        let sync = first.durable.unwrap_or(context.now).since(first.proposed);
-        self.batch_delay.record_execution(context.now, first.batch.len(), sync, context.now.since(first.proposed));
+        let sync = first.durable.unwrap_or(context.now).since(first.proposed_at);
+        self.batch_delay.record_execution(context.now, first.batch.len(), sync, context.now.since(first.proposed_at));
         if first.batch.digest() != batch.digest() {
             self.reject_proposed(context, first.batch.len(), leader);
             return self.waiters.drain(..0);
@@ -364,7 +366,7 @@ impl RequestQueue {
         if options.is_slow(context.now.since(first.first_arrival)) {
             context.emit_event(first.slow_event(context.now, batch));
         }
-        self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish(waiter));
+        self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish_waiter(waiter));
         self.waiters.drain(..first.batch.len())
     }
 
@@ -427,7 +429,7 @@ mod tests {
     fn a_throttled_leader_sends_for_one_target_delay_and_pauses_for_twice_its_busy_time() {
         let mut queue = RequestQueue::new(&Options::default());
         let since = Time(1);
-        let target = queue.backlog.send_window().target();
+        let target = queue.backlog.send_window().target_delay();
         for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
             queue.throttle = Throttle::BusySince(since);
             assert_eq!(queue.ordinary_permitted_at(since + target - Nanos(1)), Some(since));

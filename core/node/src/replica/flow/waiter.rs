@@ -55,7 +55,7 @@ impl Waiter {
     }
 
     /// For a forwarded command: the follower, its `Forward` message, and the command's position in that message.
-    pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
+    pub(super) fn forward_origin(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
         match *self {
             Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
             Waiter::Client { .. } => None,
@@ -63,7 +63,7 @@ impl Waiter {
     }
 
     /// Whether this is a client that can follow a redirect. A [local](ConnectionId::is_local) client cannot.
-    pub fn can_change_member(&self) -> bool {
+    pub fn can_follow_redirect(&self) -> bool {
         self.connection().is_some_and(|connection| !connection.is_local())
     }
 
@@ -89,10 +89,10 @@ pub(super) fn report_positions<'a>(
     while let Some(waiter) = waiters.next() {
         let mut count = 1;
         if let Waiter::Forwarder { node, nonce, position: first, .. } = *waiter {
-            while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
+            while waiters.next_if(|next| next.forward_origin() == Some((node, nonce, first + count))).is_some() {
                 count += 1;
             }
-            let outcome = ForwardOutcome::Proposed { index, digest, at: batch_position, first, count };
+            let outcome = ForwardOutcome::Proposed { index, digest, batch_position, first, count };
             context.send_to(node, PeerMessage::Forwarded { nonce, outcome });
         }
         batch_position += count;
@@ -110,7 +110,7 @@ pub(super) fn report_rejection(
 ) {
     let outcome = |first, count| match *rejection {
         Rejection::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
-        Rejection::Invalid(ref reason) => ForwardOutcome::Invalid { first, count, why: reason.as_str().into() },
+        Rejection::Invalid(ref reason) => ForwardOutcome::Invalid { first, count, reason: reason.as_str().into() },
         _ => ForwardOutcome::Rejected { first, count },
     };
     let to = NodeSet::only(node);
@@ -127,9 +127,9 @@ pub(super) fn report_rejection(
 }
 
 /// The follower that forwarded the command, if commands from different followers must go into separate batches.
-pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
+pub(super) fn batch_origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
     match options.delegate {
-        Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
+        Delegate::Forwarder => waiter.forward_origin().map(|(node, ..)| node),
         Delegate::None | Delegate::Rotate(_) => None,
     }
 }

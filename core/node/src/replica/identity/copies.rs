@@ -49,7 +49,7 @@ const STORE_TIMEOUTS: u64 = 10;
 
 /// The state for detecting copies of this member's data directory and of its peers'.
 #[derive(Clone, Debug)]
-pub(crate) struct Copies {
+pub(crate) struct CopyDetector {
     pub(super) recovered: RecoveredVotes,
     /// The highest index of a durable acceptance in this incarnation.
     pub(super) accepted: Index,
@@ -62,7 +62,7 @@ pub(crate) struct Copies {
     challenges: BTreeMap<NodeId, ((DataDirectoryId, Start), Nanos)>,
 }
 
-impl Copies {
+impl CopyDetector {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
         let reported = ((View::ZERO, Index::ZERO), NodeSet::EMPTY);
         Self { recovered, accepted: Index::ZERO, reported, unstored_since: None, challenges: BTreeMap::new() }
@@ -87,14 +87,19 @@ impl PeerEvidence {
         member: &Member,
         hello: &Hello,
     ) -> Option<LinkRejection> {
-        let sighting = hello.lineage.sighting(member.id, member.links.nonce())?;
-        context.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, sighting).map(Into::into)
+        let sighting = hello.lineage.sighting(member.id, member.links.directory_id())?;
+        context
+            .journal
+            .identity()
+            .lineage
+            .conflict(member.incarnation, self.copy_detector.recovered, sighting)
+            .map(Into::into)
     }
 
     pub(super) fn observe_hello(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         if hello.has_syncs {
             let node = hello.node;
-            let disk = hello.nonce;
+            let disk = hello.directory_id;
             let start = hello.start();
             self.observe(context, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
         }
@@ -110,7 +115,7 @@ impl PeerEvidence {
         index: Index,
     ) {
         // In an earlier epoch, another data directory may have had the same id and incarnation.
-        let disk = member.links.voter(from.0).filter(|_| view.epoch() == member.paxos.epoch());
+        let disk = member.links.voting_disk(from.0).filter(|_| view.epoch() == member.paxos.epoch());
         let sighting = disk.and_then(|disk| context.journal.identity().lineage.sighting(from.0, disk));
         if let Some(&sighting) = sighting.filter(|sighting| sighting.start.incarnation == from.1) {
             self.record_sighting(context, member, Sighting { promised: view, accepted: index, ..sighting });
@@ -137,7 +142,7 @@ impl PeerEvidence {
     pub(super) fn observe(&mut self, context: &mut StepContext, member: &Member, sighting: Sighting) {
         let known_start =
             context.journal.identity().lineage.sighting(sighting.node, sighting.disk).map(|known| known.start);
-        if known_start.is_some() || member.links.voter(sighting.node) == Some(sighting.disk) {
+        if known_start.is_some() || member.links.voting_disk(sighting.node) == Some(sighting.disk) {
             self.record_sighting(context, member, sighting);
             // A new cluster stores its sightings with the bootstrap.
             if known_start != Some(sighting.start) && member.is_running() {
@@ -158,24 +163,24 @@ impl PeerEvidence {
         if context
             .journal
             .lineage_mut()
-            .record_sighting(sighting, |other| member.links.voter(other.node) == Some(other.disk))
+            .record_sighting(sighting, |other| member.links.voting_disk(other.node) == Some(other.disk))
             && !is_tick
         {
-            self.copies.unstored_since.get_or_insert(context.now);
+            self.copy_detector.unstored_since.get_or_insert(context.now);
         }
     }
 
     fn store_sightings(&mut self, context: &mut StepContext) {
         // On a copy-on-write file system that is full, the write would fail and stop the node.
-        if context.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
+        if context.journal.disk_full_since().is_none() && self.copy_detector.unstored_since.take().is_some() {
             context.journal.store_lineage(context.now, context.out);
         }
     }
 
     /// Called when the link to `peer` goes up or down.
     pub(super) fn link_reset(&mut self, context: &mut StepContext, member: &Member, peer: NodeId) {
-        self.copies.challenges.remove(&peer);
-        self.copies.reported.1.remove(peer);
+        self.copy_detector.challenges.remove(&peer);
+        self.copy_detector.reported.1.remove(peer);
         self.forks.remove(&peer);
         self.forked_voters.remove(peer);
         self.rejected_copies.remove(peer);
@@ -192,17 +197,17 @@ impl PeerEvidence {
     pub(crate) fn exchange_progress(&mut self, context: &mut StepContext, member: &Member) {
         // On a slow disk, store less often, so that these writes do not delay the log.
         let delay = || member.options.election_timeout.times(STORE_TIMEOUTS).max(member.timeout().times(4));
-        if self.copies.unstored_since.is_some_and(|since| since + delay() <= context.now) {
+        if self.copy_detector.unstored_since.is_some_and(|since| since + delay() <= context.now) {
             self.store_sightings(context);
         }
         if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(context.journal) {
             let promised = member.promised();
-            let accepted = self.copies.accepted;
+            let accepted = self.copy_detector.accepted;
             let peers = member.links.verified();
-            let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), peers));
+            let (votes, informed) = core::mem::replace(&mut self.copy_detector.reported, ((promised, accepted), peers));
             let to = if votes == (promised, accepted) { peers.difference(informed) } else { peers };
             let node = member.id;
-            let disk = member.links.nonce();
+            let disk = member.links.directory_id();
             let start = own_start(context, member);
             context
                 .send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
@@ -213,7 +218,7 @@ impl PeerEvidence {
     pub fn newcomer_hello_received(&mut self, context: &mut StepContext, member: &Member, hello: &Hello) {
         let peer = hello.node;
         let start = hello.start();
-        let process = (hello.nonce, start);
+        let process = (hello.directory_id, start);
         let admit = Output::Newcomer { peer, start, rejection: None };
         let Some(incumbent) = member.links.linked_start(peer) else { return context.out.push(admit) };
         // `Taken` is not enough to reject the newcomer, because only a challenge shows whether the id is still in use.
@@ -222,33 +227,34 @@ impl PeerEvidence {
         {
             return self.reject_newcomer(context, member, peer, process, reason);
         }
-        let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
-        let silence = self.copies.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
+        let outranks = !member.links.is_verified(peer) && member.links.voting_disk(peer) == Some(hello.directory_id);
+        let silence = self.copy_detector.challenges.get(&peer).map_or(Nanos::ZERO, |(_, silence)| *silence);
         if process == incumbent || outranks || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
             return context.out.push(admit);
         }
-        self.copies.challenges.insert(peer, (process, silence));
+        self.copy_detector.challenges.insert(peer, (process, silence));
         context.send_to(peer, PeerMessage::Challenge(start));
     }
 
     pub(crate) fn retry_challenges(&mut self, context: &mut StepContext, member: &Member) {
         let interval = member.retry_interval();
-        for (peer, ((_, start), silence)) in &mut self.copies.challenges {
+        for (peer, ((_, start), silence)) in &mut self.copy_detector.challenges {
             *silence = *silence + interval;
             context.send_to(*peer, PeerMessage::Challenge(*start));
         }
     }
 
     pub(crate) fn challenge_acked(&mut self, context: &mut StepContext, member: &Member, peer: NodeId, start: Start) {
-        let Some((nonce, _)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
+        let Some((directory_id, _)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
             return context.ignore(Ignored::Unverified);
         };
         let Some((process, _)) =
-            self.copies.challenges.remove(&peer).filter(|((_, challenged), _)| *challenged == start)
+            self.copy_detector.challenges.remove(&peer).filter(|((_, challenged), _)| *challenged == start)
         else {
             return context.ignore(Ignored::Unsolicited);
         };
-        let reason = if process.0 == nonce { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
+        let reason =
+            if process.0 == directory_id { LinkRejection::Clone } else { LinkRejection::Taken(member.paxos.epoch()) };
         self.reject_newcomer(context, member, peer, process, reason);
     }
 
@@ -259,12 +265,12 @@ impl PeerEvidence {
         context: &mut StepContext,
         member: &Member,
         peer: NodeId,
-        (nonce, start): (DataDirectoryId, Start),
+        (directory_id, start): (DataDirectoryId, Start),
         reason: LinkRejection,
     ) {
-        context.emit_event(NodeEvent::LinkRejected { peer, why: reason });
+        context.emit_event(NodeEvent::LinkRejected { peer, reason });
         let hello = PeerMessage::Hello(self.hello(context, member, false));
-        let rejection = PeerMessage::Refused { nonce, incarnation: start.incarnation, why: reason };
+        let rejection = PeerMessage::Refused { directory_id, incarnation: start.incarnation, reason };
         for message in [hello, rejection] {
             context.out.push(Output::Newcomer { peer, start, rejection: Some(Box::new(message)) });
         }
@@ -282,21 +288,24 @@ impl Replica {
     ) {
         // If another start of the same peer had no objection, the sender may be a clone that has met a clone of this
         // data directory, in a copy of the whole cluster.
-        let may_be_clone =
-            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|latest| latest != hello.start());
-        if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.nonce) {
-            return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, why: reason });
+        let may_be_clone = self
+            .member
+            .links
+            .latest_start(hello.node, hello.directory_id)
+            .is_some_and(|latest| latest != hello.start());
+        if may_be_clone || !self.member.is_disk_of_voter(hello.node, hello.directory_id) {
+            return context.emit_event(NodeEvent::LinkRejected { peer: hello.node, reason });
         }
-        let with_loss = RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copies.recovered };
+        let with_loss = RecoveredVotes { last: Index::MAX, ..self.peer_evidence.copy_detector.recovered };
         let lineage = &context.journal.identity().lineage;
-        let sighting = hello.lineage.sighting(self.member.id, self.member.links.nonce());
+        let sighting = hello.lineage.sighting(self.member.id, self.member.links.directory_id());
         let lacks_more =
             sighting.is_none_or(|sighting| lineage.conflict(self.member.incarnation, with_loss, sighting).is_some());
-        if lacks_more || !context.journal.was_torn || self.member.is_leader_or_candidate() {
+        if lacks_more || !context.journal.has_dropped_torn_record || self.member.is_leader_or_candidate() {
             self.retire(Quarantine::OldCopy);
-        } else if context.journal.lose_tail(context.now, context.out) {
+        } else if context.journal.mark_tail_lost(context.now, context.out) {
             // The next `Hello` reports the loss.
-            self.peer_evidence.copies.recovered = with_loss;
+            self.peer_evidence.copy_detector.recovered = with_loss;
             self.member.paxos.restart_incomplete();
         }
     }
@@ -341,7 +350,7 @@ mod tests {
     fn sightings_are_stored_after_a_delay() {
         cluster().take(0).with_test_context(|Replica { peer_evidence, member, .. }, context| {
             let due = context.now + member.options.election_timeout.times(STORE_TIMEOUTS);
-            peer_evidence.copies.unstored_since = Some(context.now);
+            peer_evidence.copy_detector.unstored_since = Some(context.now);
             // A pause at the start of the cluster would lengthen the delay.
             member.paces = Default::default();
             for (now, is_stored) in [(due - Nanos(1), false), (due, true)] {

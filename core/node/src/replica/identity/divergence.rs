@@ -37,7 +37,7 @@ pub(crate) struct Checkpoints {
     /// The state hashes after consecutive indexes, up to `last`.
     own: VecDeque<u64>,
     last: Index,
-    compared: BTreeMap<NodeId, Comparison>,
+    comparisons: BTreeMap<NodeId, Comparison>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -77,16 +77,21 @@ impl PeerEvidence {
 
     /// Drops the results of the state hash comparisons that this node made as leader of an earlier view.
     pub(crate) fn reset_comparisons(&mut self) {
-        self.checkpoints.compared.clear();
+        self.checkpoints.comparisons.clear();
     }
 }
 
 impl Replica {
     /// Compares a follower's checkpoint with this leader's.
-    pub(crate) fn compare_state(&mut self, context: &mut StepContext, from: NodeId, checkpoint: Option<(Index, u64)>) {
+    pub(crate) fn compare_state_hash(
+        &mut self,
+        context: &mut StepContext,
+        from: NodeId,
+        checkpoint: Option<(Index, u64)>,
+    ) {
         let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.peer_evidence.checkpoints.at(index) else { return };
-        let compared = &mut self.peer_evidence.checkpoints.compared;
+        let compared = &mut self.peer_evidence.checkpoints.comparisons;
         if follower_hash == state_hash {
             compared.insert(from, Comparison::Agrees(index));
             return;

@@ -51,14 +51,14 @@ impl Replica {
         self.peer_evidence.forks.insert(peer, Prefix { index, hash });
         // The log of a learner says nothing about a member that has the same id.
         if let Some(disk) = disk
-            && self.member.links.voter(peer) == Some(disk)
+            && self.member.links.voting_disk(peer) == Some(disk)
         {
             self.peer_evidence.known_forks.insert(peer);
             if self.member.is_disk_of_voter(peer, disk) {
                 self.peer_evidence.forked_voters.insert(peer);
             }
         }
-        self.member.links.unverify(peer);
+        self.member.links.mark_unverified(peer);
         self.peer_evidence.report_forks(context);
         true
     }
@@ -68,7 +68,7 @@ impl Replica {
     pub(crate) fn receive_across_fork(&mut self, context: &mut StepContext, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Heartbeat { view, .. } = message {
             let has_no_other_leader =
-                self.member.followed_leader == Some(from) || self.election.misses_leader(&self.member, context.now);
+                self.member.followed_leader == Some(from) || self.election.is_leader_missing(&self.member, context.now);
             let is_led_by_other_side = self.peer_evidence.forked_voters.contains(from)
                 && *view >= self.member.promised()
                 && has_no_other_leader;
@@ -101,7 +101,7 @@ impl Replica {
 
     /// Whether this member has no leader, and too many voters are on the other side of a fork to elect one.
     fn is_outvoted(&self, context: &StepContext) -> bool {
-        self.election.misses_leader(&self.member, context.now)
+        self.election.is_leader_missing(&self.member, context.now)
             && prevents_election(
                 self.member.quorums(),
                 self.peer_evidence.forked_voters,

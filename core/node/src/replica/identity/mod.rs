@@ -32,13 +32,13 @@ use crate::{
     message::{Prefix, lineage::RecoveredVotes},
 };
 use alloc::collections::BTreeMap;
-use copies::Copies;
+use copies::CopyDetector;
 use divergence::Checkpoints;
 
 /// The evidence that this member keeps to detect copied data directories, forked logs and diverged states.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerEvidence {
-    copies: Copies,
+    copy_detector: CopyDetector,
     checkpoints: Checkpoints,
     /// The peers whose log differs from this member's, each with a prefix of this member's log that the peer
     /// contradicts.
@@ -57,7 +57,7 @@ pub(crate) struct PeerEvidence {
 impl Member {
     /// Whether `disk` counts in the quorums of this epoch, as member `id`. The disk of a reader does not.
     fn is_disk_of_voter(&self, id: NodeId, disk: DataDirectoryId) -> bool {
-        self.links.voter(id) == Some(disk) && self.voters().contains(id)
+        self.links.voting_disk(id) == Some(disk) && self.voters().contains(id)
     }
 
     /// Whether the peer on the link counts in the quorums of this epoch, and its `Hello` was accepted.
@@ -70,7 +70,7 @@ impl Member {
 impl PeerEvidence {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
         Self {
-            copies: Copies::new(recovered),
+            copy_detector: CopyDetector::new(recovered),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
             forked_voters: NodeSet::EMPTY,
@@ -85,6 +85,6 @@ impl PeerEvidence {
     }
 
     pub(super) fn record_own_acceptance(&mut self, index: Index) {
-        self.copies.accepted = self.copies.accepted.max(index);
+        self.copy_detector.accepted = self.copy_detector.accepted.max(index);
     }
 }

@@ -13,12 +13,12 @@ use crate::{
     },
     options::Options,
     ram::cluster::RamCluster,
-    service::tape::Tape,
+    service::tape::RecordingService,
     time::Nanos,
 };
 use alloc::{boxed::Box, format, string::String, vec, vec::Vec};
 
-type Cluster = RamCluster<Tape>;
+type Cluster = RamCluster<RecordingService>;
 
 const VICTIM: NodeId = NodeId(0);
 const VOTER: NodeId = NodeId(1);
@@ -50,7 +50,7 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     // Each accusation gets a new cluster, and five segments of the default size would take most of the test's time.
     let journal = JournalOptions { segment_bytes: 256 << 10, segment_records: 256, ..JournalOptions::default() };
     let options = Options { journal, ..Options::default() };
-    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, Tape::default(), ());
+    let mut cluster = Cluster::formatted(Configuration::new(spec).unwrap(), options, RecordingService::default(), ());
     cluster.start_all();
     assert!(cluster.elect(VICTIM));
     cluster.run_for(Nanos::secs(1));
@@ -65,7 +65,7 @@ fn cluster_and_accusers() -> (Cluster, Vec<Accuser>) {
     assert_eq!(cluster.node(VICTIM).unwrap().leader(), Some(OTHER_VOTER));
 
     let voter = hello_of(&mut cluster, VOTER);
-    let new_disk = |node| Box::new(Hello { node, nonce: DataDirectoryId(100), ..*voter.clone() });
+    let new_disk = |node| Box::new(Hello { node, directory_id: DataDirectoryId(100), ..*voter.clone() });
     let foreign = Box::new(Hello { bootstrapped: Some((ClusterId(1), vec![])), ..*new_disk(VOTER) });
     let accusers = vec![
         Accuser { name: "voter", id: VOTER, hello: Some(voter.clone()) },
@@ -94,9 +94,9 @@ impl Accuser {
     }
 
     fn reject(&self, cluster: &mut Cluster, reason: LinkRejection) {
-        let Hello { nonce, incarnation, .. } = *hello_of(cluster, VICTIM);
+        let Hello { directory_id, incarnation, .. } = *hello_of(cluster, VICTIM);
         self.connect(cluster, |_| ());
-        self.send(cluster, PeerMessage::Refused { nonce, incarnation, why: reason });
+        self.send(cluster, PeerMessage::Refused { directory_id, incarnation, reason });
     }
 
     /// Claims to lead the next view.
@@ -107,7 +107,7 @@ impl Accuser {
     }
 
     fn send_status(&self, cluster: &mut Cluster, epoch: Epoch, commit_index: Index) {
-        let disk = self.hello.as_ref().map_or(DataDirectoryId(0), |hello| hello.nonce);
+        let disk = self.hello.as_ref().map_or(DataDirectoryId(0), |hello| hello.directory_id);
         let status =
             PeerStatus { disk, epoch, commit_index, request: VoteRequest::None, addresses: Default::default() };
         self.send(cluster, PeerMessage::Standing(Box::new(status)));
@@ -235,7 +235,7 @@ fn only_a_voter_proves_a_fork_by_contradicting_a_committed_entry() {
         let Some(Output::Send { message: PeerMessage::Fetch { nonce, .. }, .. }) = fetch else { panic!("{fetch:?}") };
         // One of these no-ops contradicts the committed membership change.
         let entries = (1..=status.commit_index.0).map(|index| (Index(index), Batch::noop())).collect();
-        accuser.send(cluster, PeerMessage::Entries { nonce, leading: None, entries });
+        accuser.send(cluster, PeerMessage::Entries { nonce, leader_state: None, entries });
         has_stopped(cluster)
     });
     assert_eq!(accusers, ["voter"]);

@@ -15,14 +15,14 @@ use crate::{
 impl Member {
     /// The binary of each member and learner, as far as it is known. Empty if the service does not describe its binary.
     pub(super) fn binaries(&self) -> MemberBinaries<'_> {
-        let Some(own_binary) = &self.links.program else { return MemberBinaries::new() };
+        let Some(own_binary) = &self.links.binary else { return MemberBinaries::new() };
         let logged = match self.paxos.role() {
             Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
             _ => None,
         };
         let binary_of = |id| match self.links.binary_of(id) {
             _ if id == self.id => Some(own_binary),
-            announced if self.links.is_known(id) => announced,
+            announced if self.links.has_valid_hello(id) => announced,
             // An earlier leader may have heard from this member more recently.
             announced => logged.and_then(|logged| logged.get(&id)).or(announced),
         };
@@ -33,18 +33,18 @@ impl Member {
 
     /// The version of this member's binary, and the version of the cluster.
     pub(crate) fn binary_version(&self) -> Option<(u32, u32)> {
-        self.links.program.as_ref().map(|binary| (binary.version, self.links.version))
+        self.links.binary.as_ref().map(|binary| (binary.version, self.links.version))
     }
 
     pub(super) fn versions(&self) -> Option<Versions> {
         let members = self.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.version)));
-        self.links.program.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })
+        self.links.binary.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })
     }
 }
 
 impl Replica {
     pub(crate) fn set_binary(&mut self, binary: Option<BinaryInfo>) {
-        self.member.links.program = binary;
+        self.member.links.binary = binary;
     }
 
     #[inline]
@@ -60,12 +60,12 @@ impl Replica {
         context: &mut StepContext,
         check: impl Fn(&Request, &MemberBinaries) -> Result<(), Rejection>,
     ) {
-        if self.member.links.program.is_some()
+        if self.member.links.binary.is_some()
             && self.member.paxos.has_recovered()
-            && self.requests.backlog.has_unchecked()
+            && self.requests.backlog.has_unchecked_commands()
         {
             let binaries = self.member.binaries();
-            self.requests.backlog.check_new(context, |request| check(request, &binaries));
+            self.requests.backlog.check_new_commands(context, |request| check(request, &binaries));
         }
     }
 }

@@ -24,7 +24,7 @@ impl Replica {
         let Some(leader) = self.member.paxos.leader() else { return };
         let logged = &leader.capacities;
         let capacity_of = |id| {
-            let announced = self.member.links.voter(id).and_then(|disk| self.member.links.capacity(id, disk));
+            let announced = self.member.links.voting_disk(id).and_then(|disk| self.member.links.capacity(id, disk));
             if id == self.member.id {
                 self.member.options.capacity
             } else if self.member.links.is_verified(id) {
@@ -36,7 +36,7 @@ impl Replica {
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
         let binaries = self.member.binaries().into_iter().filter_map(|(id, binary)| Some((id, binary?.clone())));
-        let current = leave_out_small_voters(&self.member, leader, Capacities(rows.collect(), binaries.collect()));
+        let current = exclude_small_voters(&self.member, leader, Capacities(rows.collect(), binaries.collect()));
         let pending = (current != *logged).then_some(current);
         if let Some(leader) = self.member.paxos.leader_mut() {
             leader.pending_capacities = pending;
@@ -58,7 +58,7 @@ impl Replica {
 
 /// Excludes the voters that are too small for the state from the cluster's quota, if the others form both quorums. It
 /// excludes all of them or none, because a single small voter that still counts would stop all growth.
-fn leave_out_small_voters(member: &Member, leader: &Leader, mut capacities: Capacities) -> Capacities {
+fn exclude_small_voters(member: &Member, leader: &Leader, mut capacities: Capacities) -> Capacities {
     let mut small = NodeSet::EMPTY;
     for (id, row) in &capacities.0 {
         // A member that has grown to the size of the others counts again, even if the cluster is above its quota.

@@ -76,12 +76,12 @@ impl Replica {
         change: Box<Change>,
         force: bool,
     ) {
-        let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
+        let result = match self.member.forwarding_target().filter(|_| self.member.forwards_for_client(client.0)) {
             _ if self.member.paxos.is_leader() => {
                 self.queue_change(context, &change, force).map_err(Rejection::NoChange)
             }
-            None => Err(self.member.not_leader()),
-            Some(_) if !self.member.votes() => Err(self.member.not_leader()),
+            None => Err(self.member.not_leader_rejection()),
+            Some(_) if !self.member.votes() => Err(self.member.not_leader_rejection()),
             Some(_) if self.forwards.change.is_some() => Err(Rejection::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.member.incarnation, self.forwards.next_number());
@@ -147,7 +147,7 @@ impl Replica {
 }
 
 /// Whether a change waits to be proposed, is in flight, or is committed and ends this epoch.
-pub(crate) fn is_changing(member: &Member, leader: &Leadership<Leader>) -> bool {
+pub(crate) fn is_change_in_progress(member: &Member, leader: &Leadership<Leader>) -> bool {
     let mut in_flight = (member.commit_index().next().0..=leader.next_index().minus(1).0).map(Index);
     leader.pending_change.is_some()
         || member.paxos.epoch_boundary().is_some()
@@ -159,7 +159,7 @@ fn check_change(member: &Member, leader: &Leadership<Leader>, change: &Change) -
     if !member.paxos.has_recovered() || leader.successor.is_some() {
         return Err(LEADER_IS_CHANGING.to_string());
     }
-    if is_changing(member, leader) {
+    if is_change_in_progress(member, leader) {
         return Err(CHANGE_IN_PROGRESS.to_string());
     }
     if change.epoch != member.paxos.epoch().next() {
@@ -179,7 +179,7 @@ fn check_change(member: &Member, leader: &Leadership<Leader>, change: &Change) -
 /// it is connected.
 fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
     let is_older = |id: &NodeId| {
-        if *id == member.id { member.options.level < level } else { member.links.is_older_than(*id, level) }
+        if *id == member.id { member.options.level < level } else { member.links.is_below_feature_level(*id, level) }
     };
     let affected = configuration.quorums().members().union(member.links.verified()).union(NodeSet::only(member.id));
     match affected.iter().find(is_older) {
@@ -201,7 +201,7 @@ fn check_voters(
 ) -> Result<(), String> {
     let members = changed.quorums().members();
     let mut new_voters = NodeSet::EMPTY;
-    for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| member.links.voter(*id) != Some(**disk)) {
+    for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| member.links.voting_disk(*id) != Some(**disk)) {
         check_new_disk(member, now, leader, id, *disk)?;
         new_voters.insert(id);
     }
@@ -251,7 +251,7 @@ fn check_new_disk(
     if !is_up_to_date(member, now, leader, id) {
         return Err(format!("disk {disk} is not up to date yet"));
     }
-    match member.links.voter(id).filter(|_| id == member.id || acked_recently(member, leader, now, id)) {
+    match member.links.voting_disk(id).filter(|_| id == member.id || acked_recently(member, leader, now, id)) {
         Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
         None => Ok(()),
     }
@@ -262,7 +262,8 @@ fn check_new_disk(
 fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
     let recent_since = now - member.timeout();
     member.links.status(id).is_some_and(|(status, reported_at)| {
-        let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
+        let is_nearly_current =
+            leader.has_commit_index_sample() && !leader.committed_a_timeout_ago(status.commit_index.next());
         let has_all_entries = status.commit_index >= member.commit_index();
         status.wants_vote()
             && status.epoch == member.paxos.epoch()

@@ -84,7 +84,7 @@ impl Member {
             let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
             let known = configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local);
             match if id == self.id { self.named_addresses() } else { self.links.addresses(id) } {
-                Some(announced) => announced.published().or(&known).or(announced),
+                Some(announced) => announced.self_published_values().or(&known).or(announced),
                 None => known,
             }
         };
@@ -98,8 +98,8 @@ impl Member {
 
     /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
     pub fn membership(&self, now: Time, genesis: &Configuration) -> Membership {
-        let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
-            (id, MembershipEntry { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
+        let voters = self.addresses().into_iter().zip(self.links.voting_disks()).map(|((id, addresses), nonce)| {
+            (id, MembershipEntry { nonce, addresses, silent: self.time_since_contact(now, id), commit_index: None })
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // A learner's addresses are unknown until its first report.
@@ -128,10 +128,10 @@ impl Member {
 
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
-    fn silence_of(&self, now: Time, id: NodeId) -> Option<Nanos> {
+    fn time_since_contact(&self, now: Time, id: NodeId) -> Option<Nanos> {
         let last_ack = if let Some(leader) = self.paxos.leader() { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
-        last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|contact_at| now.since(contact_at))
+        last_ack.map(|ack| ack.last_contact_at).or_else(last_linked_at).map(|contact_at| now.since(contact_at))
     }
 }
 
@@ -214,10 +214,10 @@ impl Replica {
     }
 
     /// At a learner, measures for how long the voter with its id has been silent.
-    pub(crate) fn observe_old_disk(&mut self, now: Time) {
+    pub(crate) fn track_old_disk_silence(&mut self, now: Time) {
         let member = &self.member;
         let admits = |id: &NodeId| {
-            member.links.status(*id).is_some_and(|(_, reported_at)| reported_at >= member.report_cutoff(now))
+            member.links.status(*id).is_some_and(|(_, reported_at)| reported_at >= member.stale_report_cutoff(now))
         };
         let is_unopposed = !member.votes()
             && member.members().contains(member.id)
@@ -230,7 +230,11 @@ impl Replica {
 
 /// Reports this replica's status on all links at which one end has no vote.
 pub(crate) fn report_on_learner_links(context: &mut StepContext, member: &Member) {
-    report_status(context, member, if member.votes() { member.links.learner_ids() } else { member.links.known() });
+    report_status(
+        context,
+        member,
+        if member.votes() { member.links.learner_ids() } else { member.links.peers_with_valid_hello() },
+    );
 }
 
 pub(crate) fn report_status(context: &mut StepContext, member: &Member, to: NodeSet) {
@@ -238,7 +242,7 @@ pub(crate) fn report_status(context: &mut StepContext, member: &Member, to: Node
         return;
     }
     let status = PeerStatus {
-        disk: member.links.nonce(),
+        disk: member.links.directory_id(),
         epoch: member.paxos.epoch(),
         commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.commit_index() },
         request: match (member.epochs.unopposed_since, member.options.replace_after) {

@@ -83,7 +83,7 @@ pub(super) mod sender_incarnation;
 
 use super::{
     Replica,
-    election::timer::Evidence,
+    election::timer::ElectionEvent,
     member::{Member, Role},
     step_context::{Effect, StepContext},
 };
@@ -110,7 +110,7 @@ impl Member {
 
     /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
     #[inline]
-    fn epoch_is_over(&self) -> bool {
+    fn is_epoch_over(&self) -> bool {
         self.paxos.epoch_boundary().is_some_and(|boundary| self.log().commit_index() >= boundary)
             && !self.paxos.has_lost_state()
     }
@@ -118,11 +118,11 @@ impl Member {
     /// Whether this replica may vote and request votes: its disk has a vote, and it is not between two epochs.
     #[inline]
     pub(super) fn may_vote(&self) -> bool {
-        self.votes() && !self.epochs.is_entering && !self.epoch_is_over()
+        self.votes() && !self.epochs.is_entering && !self.is_epoch_over()
     }
 
     pub(super) fn is_between_epochs(&self) -> bool {
-        self.epochs.is_entering || self.epoch_is_over()
+        self.epochs.is_entering || self.is_epoch_over()
     }
 }
 
@@ -132,7 +132,7 @@ impl Replica {
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is served.
     pub(crate) fn end_epoch(&mut self, context: &mut StepContext) -> bool {
-        if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
+        if self.member.epochs.recording_end.is_some() || !self.member.is_epoch_over() || !self.member.is_running() {
             return false;
         }
         self.reads.end_epoch();
@@ -141,7 +141,7 @@ impl Replica {
         }
         self.member.epochs.recording_end = Some(self.member.commit_index());
         self.member.paxos.sync_commit_index(context.journal);
-        self.withheld.push(context.journal, AfterSync::new(Effect::EpochEnded));
+        self.withheld_effects.push(context.journal, AfterSync::new(Effect::EpochEnded));
         true
     }
 
@@ -172,11 +172,11 @@ impl Replica {
         self.member.epochs.is_entering = true;
         self.reads.enter_epoch();
         self.election.enter_epoch(&self.member.options);
-        self.withheld.push(context.journal, AfterSync::new(Effect::EpochEntered));
+        self.withheld_effects.push(context.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &ended_role
             && campaigns
         {
-            context.emit_event(NodeEvent::SteppedDown { view: leader.view, why: StepDown::Renewed });
+            context.emit_event(NodeEvent::SteppedDown { view: leader.view, reason: StepDown::Renewed });
             self.election.abort_requested_transfer(context);
             // Waiting requests stay queued, and are not rejected.
             self.campaign(context, view);
@@ -184,7 +184,7 @@ impl Replica {
             // `Paxos::enter` has already made this member a follower, so `promise` returns no role to clean up.
             _ = self.member.paxos.promise(context, view);
             self.view_changed(context);
-            self.role_ended(context, ended_role, StepDown::HigherView);
+            self.clean_up_role(context, ended_role, StepDown::HigherView);
         }
     }
 
@@ -199,7 +199,7 @@ impl Replica {
     }
 
     /// Called once the new epoch is durable. This replica votes in it from now on.
-    pub(super) fn epoch_entered(&mut self, context: &mut StepContext) {
+    pub(super) fn on_epoch_entered(&mut self, context: &mut StepContext) {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
         let epoch = self.member.paxos.epoch();
@@ -207,7 +207,7 @@ impl Replica {
         context.emit_event(NodeEvent::Entered { epoch, first });
         if !self.member.votes() {
             // No peer responds to the quorum reads of a learner, so refer the clients to the leader.
-            self.reads.give_up_quorum_reads(context, &self.member, Time::NEVER);
+            self.reads.fall_back_to_leader_reads(context, &self.member, Time::NEVER);
         }
         if let Some((from, view, first)) =
             self.member.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
@@ -246,7 +246,7 @@ impl Replica {
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
     pub(super) fn fetch_rest_of_epoch(&mut self, context: &mut StepContext, peer: NodeId) {
         if self.member.epochs.latest_view.epoch() <= self.member.paxos.epoch()
-            || self.member.epoch_is_over()
+            || self.member.is_epoch_over()
             || self.member.paxos.has_lost_state()
         {
             return;
@@ -265,7 +265,7 @@ impl Replica {
         if self.member.votes() && view > View::ZERO && view.epoch() == self.member.paxos.epoch() {
             // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
             // disk is at the other end of the link.
-            self.member.links.unverify(from);
+            self.member.links.mark_unverified(from);
         }
         let commit_index = match message {
             PeerMessage::Heartbeat { view, commit_index, .. } | PeerMessage::Accept { view, commit_index, .. }
@@ -279,7 +279,7 @@ impl Replica {
             }
             _ => return context.ignore(Ignored::Unverified),
         };
-        self.election.observe(context, Evidence::WaitBegan);
+        self.election.observe(context, ElectionEvent::WaitBegan);
         self.follow_as_learner(context, view);
         self.member.paxos.observe_commit_index(commit_index);
         self.catch_up.fetch_if_missing(context, &self.member, from);
@@ -333,7 +333,7 @@ mod tests {
         let later = View::first_of(Epoch(1));
         let entries = PeerMessage::Entries {
             nonce: (member.incarnation, 1),
-            leading: Some((later, Index(1)).into()),
+            leader_state: Some((later, Index(1)).into()),
             entries: [].into(),
         };
         let messages = [PeerMessage::Transfer { view: view(1, 1) }, PeerMessage::Transfer { view: later }, entries];

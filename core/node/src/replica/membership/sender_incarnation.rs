@@ -18,7 +18,7 @@ impl Member {
         if self.links.votes() {
             return self.incarnation;
         }
-        let disk = self.links.nonce().0;
+        let disk = self.links.directory_id().0;
         Incarnation(hash_words([disk as u64, (disk >> 64) as u64, self.incarnation.0]) | LEARNER_BIT)
     }
 }

@@ -1,5 +1,5 @@
-//! The rules by which a leader confirms a read index. Only this file can create a [`Confirmed`], and without one the
-//! leader serves no read to a client and sends no read index to a follower.
+//! The rules by which a leader confirms a read index. Only this file can create a [`ConfirmedIndex`], and without one
+//! the leader serves no read to a client and sends no read index to a follower.
 
 use super::lease::LeaderLease;
 use crate::{
@@ -12,9 +12,9 @@ use crate::{
 
 /// A read index that misses no commit from before the read's arrival.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Confirmed(Index);
+pub(super) struct ConfirmedIndex(Index);
 
-impl Confirmed {
+impl ConfirmedIndex {
     pub(super) fn index(self) -> Index {
         self.0
     }
@@ -36,7 +36,7 @@ pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) ->
         Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => leader.next_index().minus(1),
     };
-    let covers_commits = leader.covers_commits(index, member.commit_index());
+    let covers_commits = leader.covers_all_commits(index, member.commit_index());
     assert!(covers_commits, "covers_recovered, next_not_counted, next_not_delegated: a read misses no commit");
     assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
     RecordedIndex(index)
@@ -44,8 +44,8 @@ pub(super) fn record_read_index(member: &Member, leader: &Leadership<Leader>) ->
 
 /// Confirms `index` if the leader and its `followers` contain a phase 2 quorum. Each of the followers has shown that,
 /// at some time after the read's arrival, it had promised no higher view.
-pub(super) fn confirm_leader_read(member: &Member, index: RecordedIndex, followers: NodeSet) -> Option<Confirmed> {
-    is_quorum_with_leader(member, followers).then_some(Confirmed(index.get()))
+pub(super) fn confirm_leader_read(member: &Member, index: RecordedIndex, followers: NodeSet) -> Option<ConfirmedIndex> {
+    is_quorum_with_leader(member, followers).then_some(ConfirmedIndex(index.get()))
 }
 
 /// Whether this leader and its `followers` contain a phase 2 quorum.
@@ -59,7 +59,7 @@ pub(super) fn confirm_lease_read(
     member: &Member,
     leader: &Leadership<Leader>,
     held_lease: &LeaderLease,
-) -> Option<Confirmed> {
+) -> Option<ConfirmedIndex> {
     let lease = member.paxos.configuration().lease()?;
     let expiry =
         held_lease.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
@@ -69,5 +69,5 @@ pub(super) fn confirm_lease_read(
     }
     let index = record_read_index(member, leader).get();
     context.emit_event(NodeEvent::LeaseRead { index });
-    Some(Confirmed(index))
+    Some(ConfirmedIndex(index))
 }

@@ -73,7 +73,7 @@ use alloc::collections::VecDeque;
 
 /// The lease that this member has granted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Grants {
+pub(crate) struct LeaseGrants {
     /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
     /// entered a new epoch, because no earlier incarnation has granted anything in that epoch.
     started_at: Option<Time>,
@@ -81,7 +81,7 @@ pub(crate) struct Grants {
     last: Option<(NodeId, Time)>,
 }
 
-impl Grants {
+impl LeaseGrants {
     pub(super) fn new(started_at: Time) -> Self {
         Self { started_at: Some(started_at), last: None }
     }
@@ -133,7 +133,7 @@ impl Reads {
 
     /// Drops all grants, because a lease is valid only within its epoch.
     pub(crate) fn enter_epoch(&mut self) {
-        self.grants = Grants::default();
+        self.grants = LeaseGrants::default();
     }
 
     /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.

@@ -37,26 +37,26 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use confirmation::{
-    Confirmed, RecordedIndex, confirm_leader_read, confirm_lease_read, is_quorum_with_leader, record_read_index,
+    ConfirmedIndex, RecordedIndex, confirm_leader_read, confirm_lease_read, is_quorum_with_leader, record_read_index,
 };
-use lease::{Grants, LeaderLease};
+use lease::{LeaderLease, LeaseGrants};
 use pending_reads::PendingReads;
 use quorum_read::QuorumReads;
 use read_index::ReadIndexRequests;
 use request::{is_read_queue_full, reject_read};
 
-pub use request::{Purpose, Read};
+pub use request::{Read, ReadPurpose};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
-    at_leader: LeaderReads,
+    leader_reads: LeaderReads,
     /// The reads for which this follower requests a read index. The `NodeId` is the leader to which the request was
     /// sent.
-    at_follower: PendingReads<NodeId>,
+    follower_reads: PendingReads<NodeId>,
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     lease: LeaderLease,
-    grants: Grants,
+    grants: LeaseGrants,
     /// The leader's log time at the last linearizable read. It is kept here because an idle leader rarely writes it to
     /// the log.
     leader_time: Time,
@@ -72,7 +72,7 @@ pub(crate) struct LeaderReads {
     /// Reads whose heartbeat is in progress.
     sent: VecDeque<SentReads>,
     /// Confirmed reads, each group with the index that must be applied first.
-    confirmed: VecDeque<(Confirmed, Vec<Read>)>,
+    confirmed: VecDeque<(ConfirmedIndex, Vec<Read>)>,
 }
 
 /// Reads that share a heartbeat.
@@ -102,7 +102,7 @@ impl LeaderReads {
 
     /// Defers all reads to the next heartbeat, because the leader moves to a new view. That includes confirmed reads,
     /// because the proposal that they wait for may never be committed.
-    fn confirm_again(&mut self) {
+    fn reconfirm_in_new_view(&mut self) {
         self.since = self.sent.front().map_or(self.since, |first| first.since);
         let sent = self.sent.drain(..).flat_map(|sent| sent.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
@@ -121,50 +121,53 @@ impl LeaderReads {
 
 impl Reads {
     pub(super) fn new(now: Time) -> Self {
-        Self { grants: Grants::new(now), ..Self::default() }
+        Self { grants: LeaseGrants::new(now), ..Self::default() }
     }
 
     /// Discards the confirmations and the lease of the old view, because they are not valid in the new one.
     pub(super) fn view_changed(&mut self, context: &mut StepContext) {
         self.lease = LeaderLease::default();
         self.leader_time = Time::default();
-        self.at_leader.confirm_again();
-        self.index_requests.confirm_again();
+        self.leader_reads.reconfirm_in_new_view();
+        self.index_requests.reconfirm_in_new_view();
         self.reject_outstanding(context, None);
     }
 
     /// Discards all read indexes, because the epoch is over.
     pub(super) fn end_epoch(&mut self) {
-        self.at_leader.confirm_again();
-        self.index_requests.confirm_again();
-        self.at_follower.request_again();
+        self.leader_reads.reconfirm_in_new_view();
+        self.index_requests.reconfirm_in_new_view();
+        self.follower_reads.request_again();
         self.quorum_reads.request_again();
     }
 
     /// Rejects the reads that depend on a leader. That includes confirmed reads, because their index may never be
     /// committed.
     pub(super) fn reject_all(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
-        self.at_leader.confirm_again();
-        self.at_leader.unsent.drain(..).for_each(|read| reject_read(context, &read, Rejection::NotLeader { leader }));
+        self.leader_reads.reconfirm_in_new_view();
+        self.leader_reads
+            .unsent
+            .drain(..)
+            .for_each(|read| reject_read(context, &read, Rejection::NotLeader { leader }));
         self.reject_outstanding(context, leader);
         self.index_requests.reject_followers(context);
     }
 
     /// Drops the reads of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.at_leader.forget(connection);
-        self.at_follower.forget(connection);
+        self.leader_reads.forget(connection);
+        self.follower_reads.forget(connection);
         self.quorum_reads.forget(connection);
     }
 
     /// Raises the request counters to at least `number`.
     pub(super) fn raise_counter_to(&mut self, number: u64) {
-        self.at_follower.raise_counter_to(number);
+        self.follower_reads.raise_counter_to(number);
         self.quorum_reads.raise_counter_to(number);
     }
 
     pub(super) fn waiting_for_leader(&self) -> impl Iterator<Item = &Read> {
-        self.at_leader.iter().chain(self.at_follower.iter())
+        self.leader_reads.iter().chain(self.follower_reads.iter())
     }
 
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
@@ -174,31 +177,31 @@ impl Reads {
     /// Accepts a read request. It is served or rejected later.
     pub fn read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         let Some(leader) = member.paxos.leader() else {
-            let rejection = if member.is_running() { member.not_leader() } else { Rejection::NotReady };
+            let rejection = if member.is_running() { member.not_leader_rejection() } else { Rejection::NotReady };
             return if let Some(read) = self.read_at_follower(context, member, read) {
                 reject_read(context, &read, rejection)
             };
         };
-        if is_read_queue_full(member, &read, self.at_leader.len()) {
+        if is_read_queue_full(member, &read, self.leader_reads.len()) {
             return reject_read(context, &read, Rejection::OVERLOADED);
         }
         self.leader_time = leader.clock.read(context.now);
         match confirm_lease_read(context, member, leader, &self.lease) {
-            Some(confirmed) => self.at_leader.confirmed.push_back((confirmed, Vec::from([read]))),
+            Some(confirmed) => self.leader_reads.confirmed.push_back((confirmed, Vec::from([read]))),
             None => {
-                if self.at_leader.unsent.is_empty() {
-                    self.at_leader.since = context.now;
+                if self.leader_reads.unsent.is_empty() {
+                    self.leader_reads.since = context.now;
                 }
-                self.at_leader.unsent.push(read);
+                self.leader_reads.unsent.push(read);
             }
         }
     }
 
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, member: &Member, applied: Index) -> Option<Vec<Read>> {
-        let confirmed = self.at_leader.confirmed.pop_front_if(|(read_index, _)| read_index.index() <= applied);
+        let confirmed = self.leader_reads.confirmed.pop_front_if(|(read_index, _)| read_index.index() <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
-        let reads = reads.or_else(|| self.at_follower.take_ready(applied))?;
+        let reads = reads.or_else(|| self.follower_reads.take_ready(applied))?;
         assert!(!member.is_between_epochs(), "epoch_not_over: the next epoch may have chosen more");
         assert!(applied <= member.commit_index(), "is_applied: a read sees only committed entries");
         Some(reads)
@@ -208,7 +211,7 @@ impl Reads {
     pub(super) fn wants_confirming_heartbeat(&self, member: &Member) -> bool {
         // Reads that arrive during a heartbeat share the next one.
         let has_recovered = member.paxos.has_recovered();
-        let has_waiting_reads = !self.at_leader.unsent.is_empty() && self.at_leader.sent.is_empty();
+        let has_waiting_reads = !self.leader_reads.unsent.is_empty() && self.leader_reads.sent.is_empty();
         has_recovered && (has_waiting_reads || self.index_requests.wants_heartbeat()) && member.may_vote()
     }
 
@@ -218,8 +221,8 @@ impl Reads {
         let followers = |number| acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
         let confirm = |number, index| confirm_leader_read(member, index, followers(number));
         self.lease.renew(|number| is_quorum_with_leader(member, followers(number)));
-        while let Some(confirmed) = self.at_leader.sent.front().and_then(|sent| confirm(sent.number, sent.index))
-            && let Some(sent) = self.at_leader.sent.pop_front()
+        while let Some(confirmed) = self.leader_reads.sent.front().and_then(|sent| confirm(sent.number, sent.index))
+            && let Some(sent) = self.leader_reads.sent.pop_front()
         {
             let SentReads { since, at: sent_at, reads, .. } = sent;
             let index = confirmed.index();
@@ -235,7 +238,7 @@ impl Reads {
                     reads.first().map(|read| (read.caller.clone(), read.payload.to_vec())).unwrap_or_default().into();
                 context.emit_event(NodeEvent::Slow { index, requests, first, queue, sync: Nanos::ZERO, consensus });
             }
-            self.at_leader.confirmed.push_back((confirmed, reads));
+            self.leader_reads.confirmed.push_back((confirmed, reads));
         }
         self.index_requests.confirm(context, clock.read(context.now), member.log().prefix(), confirm);
     }
@@ -249,20 +252,21 @@ impl Reads {
         leader: &Leadership<Leader>,
         number: u64,
     ) {
-        if !context
-            .at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
-        {
+        if !context.report_if_at_limit(
+            Limit::LeaseHeartbeats,
+            self.lease.unacknowledged() >= member.options.limits.lease_heartbeats,
+        ) {
             self.lease.heartbeat_sent(number, context.now);
         }
         if !member.paxos.has_recovered() || !member.may_vote() {
             return;
         }
         let index = record_read_index(member, leader);
-        if !self.at_leader.unsent.is_empty() {
+        if !self.leader_reads.unsent.is_empty() {
             context.emit_event(NodeEvent::ReadQueued { index: index.get() });
-            let since = self.at_leader.since;
-            let reads = core::mem::take(&mut self.at_leader.unsent);
-            self.at_leader.sent.push_back(SentReads { number, index, since, at: context.now, reads });
+            let since = self.leader_reads.since;
+            let reads = core::mem::take(&mut self.leader_reads.unsent);
+            self.leader_reads.sent.push_back(SentReads { number, index, since, at: context.now, reads });
         }
         self.index_requests.heartbeat_sent(number, index);
     }

@@ -166,10 +166,10 @@ impl<Q> PendingReads<Q> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{caller::Caller, replica::reads::Purpose};
+    use crate::{caller::Caller, replica::reads::ReadPurpose};
 
     fn read(tag: u64) -> Read {
-        let purpose = Purpose::Query(tag);
+        let purpose = ReadPurpose::Query(tag);
         let payload = Default::default();
         Read { connection: ConnectionId(1), purpose, caller: Caller::ANONYMOUS, payload, at: Time::ZERO }
     }

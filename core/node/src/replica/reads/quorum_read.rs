@@ -44,11 +44,11 @@ use crate::{
 };
 
 /// Quorum reads in progress at this replica.
-pub(crate) type QuorumReads = PendingReads<Responses>;
+pub(crate) type QuorumReads = PendingReads<HighWaterResponses>;
 
 /// The responses received so far for the current request.
 #[derive(Clone, Debug)]
-pub(crate) struct Responses {
+pub(crate) struct HighWaterResponses {
     /// Members that have responded.
     responders: NodeSet,
     /// The highest index that any of those members reported.
@@ -65,7 +65,7 @@ pub(crate) struct HighWaterReply {
 
 impl Reads {
     /// Accepts a quorum read ([`ReadMode::Participant`]). It is served or rejected later.
-    pub fn participant_read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
+    pub fn accept_quorum_read(&mut self, context: &mut StepContext, member: &Member, read: Read) {
         if !member.options.participant_read {
             return reject_read(context, &read, Rejection::NotServed { mode: ReadMode::Participant });
         }
@@ -87,14 +87,14 @@ impl Reads {
     /// Queries all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
         let responses = match own_high_water(member) {
-            Some(high) => Responses { responders: NodeSet::only(member.id), high },
-            None => Responses { responders: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
+            Some(high) => HighWaterResponses { responders: NodeSet::only(member.id), high },
+            None => HighWaterResponses { responders: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
         };
         let covers_earlier_epochs = responses.high >= member.paxos.epoch_start().minus(1);
         assert!(covers_earlier_epochs, "after_earlier_epochs: a read sees all entries of earlier epochs");
         let number = self.quorum_reads.send_request(responses, context.now);
         context.send(
-            member.others(),
+            member.other_members(),
             PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
         );
         self.confirm_quorum_read(context, member);
@@ -124,7 +124,8 @@ impl Reads {
     }
 
     fn confirm_quorum_read(&mut self, context: &mut StepContext, member: &Member) {
-        let Some(&InFlight { request: Responses { responders, high }, .. }) = self.quorum_reads.in_flight() else {
+        let Some(&InFlight { request: HighWaterResponses { responders, high }, .. }) = self.quorum_reads.in_flight()
+        else {
             return;
         };
         if member.quorums().has_phase1_quorum(responders) {
@@ -135,9 +136,9 @@ impl Reads {
 
     /// Retries the request to members that have not responded, and falls back to leader reads after a timeout.
     pub(crate) fn retry_quorum_reads(&mut self, context: &mut StepContext, member: &Member) {
-        self.give_up_quorum_reads(context, member, read_timeout_cutoff(member, context.now));
+        self.fall_back_to_leader_reads(context, member, read_timeout_cutoff(member, context.now));
         if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
-            let silent = member.others().difference(request.responders);
+            let silent = member.other_members().difference(request.responders);
             context.send(
                 silent,
                 PeerMessage::HighWaterAsk { nonce: (member.incarnation, *number), prefix: member.log().prefix() },
@@ -146,7 +147,7 @@ impl Reads {
     }
 
     /// Falls back to leader reads for all reads that have waited since before `time`.
-    pub(crate) fn give_up_quorum_reads(&mut self, context: &mut StepContext, member: &Member, time: Time) {
+    pub(crate) fn fall_back_to_leader_reads(&mut self, context: &mut StepContext, member: &Member, time: Time) {
         for read in self.quorum_reads.take_older_than(time) {
             self.read(context, member, read);
         }
@@ -183,7 +184,10 @@ pub(crate) fn high_water_requested(
     let Some(high) = own_high_water(member) else { return context.ignore(Ignored::Incomplete) };
     let commit_index = member.paxos.known_commit_index();
     let view = member.promised();
-    context.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
+    context.send_to(
+        from,
+        PeerMessage::HighWater { nonce, highest_index: high, commit_index, view, prefix: member.log().prefix() },
+    );
 }
 
 /// The index above which this member has accepted nothing; `None` if its log is incomplete.

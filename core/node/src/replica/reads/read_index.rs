@@ -42,7 +42,7 @@
 
 use super::{
     Reads,
-    confirmation::{Confirmed, RecordedIndex, confirm_leader_read, confirm_lease_read, record_read_index},
+    confirmation::{ConfirmedIndex, RecordedIndex, confirm_leader_read, confirm_lease_read, record_read_index},
     pending_reads::InFlight,
     request::{Read, is_read_queue_full, reject_read},
 };
@@ -86,7 +86,7 @@ impl ReadIndexRequests {
     }
 
     /// Moves all followers' requests to the next heartbeat, because the leader moves to a new view.
-    pub(super) fn confirm_again(&mut self) {
+    pub(super) fn reconfirm_in_new_view(&mut self) {
         self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
 
@@ -109,7 +109,7 @@ impl ReadIndexRequests {
         context: &mut StepContext,
         time: Time,
         prefix: Prefix,
-        confirm: impl Fn(u64, RecordedIndex) -> Option<Confirmed>,
+        confirm: impl Fn(u64, RecordedIndex) -> Option<ConfirmedIndex>,
     ) {
         self.follower_requests.retain(|node, request| {
             let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
@@ -122,7 +122,7 @@ fn respond(
     context: &mut StepContext,
     to: NodeId,
     nonce: (Incarnation, u64),
-    confirmed: Confirmed,
+    confirmed: ConfirmedIndex,
     time: Time,
     prefix: Prefix,
 ) {
@@ -134,7 +134,7 @@ fn respond(
 impl Reads {
     /// Rejects the reads that have no index yet, because the node to which the request was sent no longer leads.
     pub(crate) fn reject_outstanding(&mut self, context: &mut StepContext, leader: Option<NodeId>) {
-        self.at_follower
+        self.follower_reads
             .take_outstanding()
             .iter()
             .for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
@@ -143,31 +143,31 @@ impl Reads {
     /// Accepts, on a follower, a read that is meant for the leader. Returns the read if this replica does not serve
     /// such reads.
     pub(super) fn read_at_follower(&mut self, context: &mut StepContext, member: &Member, read: Read) -> Option<Read> {
-        if !member.forwards_for(read.connection) || member.forwards_to().is_none() {
+        if !member.forwards_for_client(read.connection) || member.forwarding_target().is_none() {
             return Some(read);
         }
-        if is_read_queue_full(member, &read, self.at_follower.len()) {
+        if is_read_queue_full(member, &read, self.follower_reads.len()) {
             reject_read(context, &read, Rejection::OVERLOADED);
         } else {
-            self.at_follower.push(read);
+            self.follower_reads.push(read);
         }
         None
     }
 
     pub(crate) fn wants_read_index(&self, member: &Member) -> bool {
-        self.at_follower.wants_request() && !member.is_between_epochs()
+        self.follower_reads.wants_request() && !member.is_between_epochs()
     }
 
     /// Requests one read index from the leader for all reads that have arrived.
     pub(crate) fn request_read_index(&mut self, context: &mut StepContext, member: &Member) {
-        if !self.at_follower.has_outstanding() {
+        if !self.follower_reads.has_outstanding() {
             return;
         }
-        let Some(leader) = member.forwards_to() else {
+        let Some(leader) = member.forwarding_target() else {
             return self.reject_outstanding(context, member.other_leader());
         };
         if self.wants_read_index(member) {
-            let number = self.at_follower.send_request(leader, context.now);
+            let number = self.follower_reads.send_request(leader, context.now);
             context.send_to(leader, read_index_request(member, number));
         }
     }
@@ -184,16 +184,16 @@ impl Reads {
         let incarnation = member.sender_incarnation();
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
-        if !self.at_follower.in_flight().is_some_and(matches_request) {
+        if !self.follower_reads.in_flight().is_some_and(matches_request) {
             return context.ignore(Ignored::Unsolicited);
         }
         self.leader_time = time;
         match index {
-            Some(index) => self.at_follower.record_response(index),
+            Some(index) => self.follower_reads.record_response(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
                 let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);
-                let reads = self.at_follower.cancel_request();
+                let reads = self.follower_reads.cancel_request();
                 reads.iter().for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
             }
         }
@@ -201,17 +201,17 @@ impl Reads {
 
     /// Retries an outstanding request, and rejects reads that have timed out.
     pub(crate) fn retry_read_index(&mut self, context: &mut StepContext, member: &Member) {
-        self.give_up_read_index(context, member, read_timeout_cutoff(member, context.now));
-        if let Some(InFlight { number, request: leader, .. }) = self.at_follower.in_flight() {
+        self.reject_timed_out_reads(context, member, read_timeout_cutoff(member, context.now));
+        if let Some(InFlight { number, request: leader, .. }) = self.follower_reads.in_flight() {
             context.send_to(*leader, read_index_request(member, *number));
         }
     }
 
     /// Rejects the reads that have waited since before `time`. [`Time::NEVER`] rejects all.
-    pub(crate) fn give_up_read_index(&mut self, context: &mut StepContext, member: &Member, time: Time) {
-        let late = self.at_follower.take_older_than(time);
+    pub(crate) fn reject_timed_out_reads(&mut self, context: &mut StepContext, member: &Member, time: Time) {
+        let late_reads = self.follower_reads.take_older_than(time);
         let leader = member.other_leader();
-        late.iter().for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
+        late_reads.iter().for_each(|read| reject_read(context, read, Rejection::NotLeader { leader }));
     }
 
     pub(crate) fn read_index_requested(

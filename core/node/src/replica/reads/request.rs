@@ -14,7 +14,7 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     pub connection: ConnectionId,
-    pub purpose: Purpose,
+    pub purpose: ReadPurpose,
     pub caller: Caller,
     /// The query, as the service encodes it.
     pub payload: Bytes,
@@ -23,7 +23,7 @@ pub struct Read {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ReadPurpose {
     /// A query, with the client's number for it.
     Query(u64),
     /// A command that a follower would reject. The follower's state may be stale, so it checks the command again at the
@@ -34,8 +34,8 @@ pub enum Purpose {
 impl Read {
     pub fn key(&self) -> RequestKey {
         match self.purpose {
-            Purpose::Query(tag) => RequestKey::Tag(tag),
-            Purpose::Recheck(key) => key,
+            ReadPurpose::Query(tag) => RequestKey::Tag(tag),
+            ReadPurpose::Recheck(key) => key,
         }
     }
 

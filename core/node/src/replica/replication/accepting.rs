@@ -32,7 +32,7 @@ impl Replica {
             return context.ignore(Ignored::Impostor);
         }
         if self.admit_proposal(context, from, commit, index) {
-            self.election.detect_lost_acceptance(context, &self.member, &self.withheld, from, view, index);
+            self.election.detect_lost_acceptance(context, &self.member, &self.withheld_effects, from, view, index);
             self.store_proposal(context, view, index, batch, coordinator);
             self.learn_commit_index(context, commit);
         }
@@ -51,14 +51,14 @@ impl Replica {
         if !self.admit_proposal(context, from, commit, index) {
             return;
         }
-        self.election.detect_lost_acceptance(context, &self.member, &self.withheld, from, view, index);
+        self.election.detect_lost_acceptance(context, &self.member, &self.withheld_effects, from, view, index);
         match self.member.log().find(index, digest) {
             Some(batch) => self.store_proposal(context, view, index, batch.clone(), from),
             None => {
                 // The response is queued behind the earlier acceptances, which wait for the disk. So it also tells the
                 // sender how far this node's disk has progressed.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
-                self.withheld.push(context.journal, AfterSync::new(Effect::Send { to: from, message }));
+                self.withheld_effects.push(context.journal, AfterSync::new(Effect::Send { to: from, message }));
             }
         }
         self.learn_commit_index(context, commit);
@@ -75,13 +75,13 @@ impl Replica {
         index: Index,
     ) -> bool {
         let view = commit.view();
-        let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.gap_max(&self.member));
+        let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.log_gap_max(&self.member));
         let is_in_range = is_within_gap
             && index > self.member.log().base()
             && !self.catch_up.is_too_far_behind(context, &self.member, index);
         if self.member.paxos.check_view(view).is_err()
             || !is_in_range
-            || is_disk_behind(context, &self.member, &self.withheld, view, index, commit.commit_index())
+            || is_disk_behind(context, &self.member, &self.withheld_effects, view, index, commit.commit_index())
         {
             self.decline_proposal(context, from, commit, index);
             return false;
@@ -101,10 +101,12 @@ impl Replica {
         if let Err(reason) = self.member.paxos.check_view(view) {
             return context.ignore(reason);
         }
-        let gap = self.catch_up.gap_max(&self.member);
+        let gap = self.catch_up.log_gap_max(&self.member);
         let is_too_far_behind =
             index > self.member.log().base() && self.catch_up.is_too_far_behind(context, &self.member, index);
-        if context.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
+        if context.report_if_at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap))
+            || is_too_far_behind
+        {
             self.observe_view(context, from, view);
             self.learn_commit_index(context, commit);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
@@ -159,7 +161,8 @@ impl Replica {
         self.commit_if_covered(context, index);
         self.remove_committed_proposals(context.now);
         self.member.paxos.finish_repair(context);
-        self.withheld.push(context.journal, acceptance.map(|acceptance| Effect::Accepted { acceptance, coordinator }));
+        self.withheld_effects
+            .push(context.journal, acceptance.map(|acceptance| Effect::Accepted { acceptance, coordinator }));
     }
 }
 

@@ -30,7 +30,7 @@ impl Replica {
             return context.ignore(Ignored::Duplicate);
         }
         self.member.paxos.record_chosen(index);
-        if self.member.paxos.holds(chosen.proposal()) {
+        if self.member.paxos.holds_proposal(chosen.proposal()) {
             self.commit_chosen(context, chosen);
         } else {
             self.catch_up.fetch_if_missing(context, &self.member, from);
@@ -46,7 +46,7 @@ impl Replica {
 
     /// Learns from the commit index in a message of a leader or a delegate.
     pub(crate) fn learn_commit_index(&mut self, context: &mut StepContext, commit: LeaderCommit) {
-        let Some(covered) = self.member.paxos.record_advertised(commit) else { return };
+        let Some(covered) = self.member.paxos.record_advertised_commit(commit) else { return };
         covered.for_each(|index| self.commit_if_covered(context, Index(index)));
         self.after_commit(context);
         self.catch_up.fetch_if_missing(context, &self.member, commit.view().node);
@@ -73,7 +73,7 @@ impl Replica {
         if let Some(proposed_at) = self.replication.proposals.remove_committed(self.member.commit_index())
             && let Some(leader) = self.member.paxos.leader_mut()
         {
-            leader.clock.committed(now, proposed_at);
+            leader.clock.record_commit(now, proposed_at);
         }
     }
 }

@@ -16,7 +16,7 @@
 //! ([`super::latency`]). From the first retry on, it goes to every member. A member that was left out learns from the
 //! commit index that it lacks an entry, and fetches that entry.
 
-use super::{Replication, latency::SUSPECTED, proposals::Flight};
+use super::{Replication, latency::SUSPECTED, proposals::InFlightProposal};
 use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
@@ -28,7 +28,7 @@ use crate::{
     quorum::MEMBERS_MAX,
     replica::{
         Replica,
-        catch_up::peers::ring_step,
+        catch_up::peers::ring_distance,
         flow::request_queue::RequestQueue,
         leader::Leader,
         member::{Member, Role},
@@ -44,7 +44,7 @@ const UNHEALTHY_HEARTBEATS: u64 = 4;
 /// A proposal for which this member runs phase 2 as the leader's delegate.
 #[derive(Clone, Debug)]
 pub(super) struct Delegation {
-    pub(super) flight: Flight,
+    pub(super) flight: InFlightProposal,
     /// The leader's commit index when it sent the proposal.
     pub(super) commit_index: Index,
 }
@@ -61,14 +61,17 @@ impl Replication {
         let next = match member.options.delegate {
             Delegate::None => None,
             _ if is_overloaded_by_forwards(member, requests, now) => None,
-            Delegate::Forwarder => origin.filter(|origin| self.delegates(member, now).any(|node| node == *origin)),
+            Delegate::Forwarder => {
+                origin.filter(|origin| self.eligible_delegates(member, now).any(|node| node == *origin))
+            }
             // A delegate's copy of the batch could reach `origin` before the leader has told `origin` the batch's
             // index. So the leader does not delegate.
             Delegate::Rotate(_) if origin.is_some() => None,
             Delegate::Rotate(delegates_max) => {
                 self.delegation_count += 1;
                 let rotation = self.delegation_count;
-                let delegates: NodeSet = self.delegates(member, now).take(usize::from(delegates_max)).collect();
+                let delegates: NodeSet =
+                    self.eligible_delegates(member, now).take(usize::from(delegates_max)).collect();
                 let position = rotation.checked_rem(delegates.len() as u64);
                 position.and_then(|position| delegates.iter().nth(position as usize))
             }
@@ -103,26 +106,26 @@ impl Replication {
     /// the last resort.
     fn replacement_coordinator(&self, member: &Member, now: Time, tried: NodeSet) -> NodeId {
         let Delegate::Rotate(delegates_max) = member.options.delegate else { return member.id };
-        let mut others = self.delegates(member, now).take(usize::from(delegates_max));
+        let mut others = self.eligible_delegates(member, now).take(usize::from(delegates_max));
         others.find(|node| !tried.contains(*node)).unwrap_or(member.id)
     }
 
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate delays all later batches.
-    fn delegates(&self, member: &Member, now: Time) -> impl Iterator<Item = NodeId> {
+    fn eligible_delegates(&self, member: &Member, now: Time) -> impl Iterator<Item = NodeId> {
         let unsuspected = self.peers_by_latency(member, now).filter(|(lag, _)| *lag < SUSPECTED);
         let middle = unsuspected.clone().count().saturating_sub(1) / 2;
         let median_lag = unsuspected.clone().nth(middle).map_or(0, |(lag, _)| lag);
         unsuspected.take_while(move |(lag, _)| *lag <= median_lag).map(|(_, node)| node)
     }
 
-    /// Healthy voters with their [lag](super::PeerLatency::lag), the fastest first. Ties are ordered by id, starting
-    /// after this node's id, so that different nodes prefer different members.
+    /// Healthy voters with their [lag](super::PeerLatency::slowness), the fastest first. Ties are ordered by id,
+    /// starting after this node's id, so that different nodes prefer different members.
     pub(crate) fn peers_by_latency(&self, member: &Member, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, member.id); MEMBERS_MAX];
         let mut count = 0;
         for node in member.voters().without(member.id).iter().filter(|node| is_healthy(member, now, *node)) {
-            ranked[count] = (self.latency.lag(node, now, &member.options), ring_step(node, member.id), node);
+            ranked[count] = (self.latency.slowness(node, now, &member.options), ring_distance(node, member.id), node);
             count += 1;
         }
         ranked[..count].sort_unstable();
@@ -164,7 +167,7 @@ impl Replication {
             quorum = quorum.with(node);
         }
         if !quorums.has_phase2_quorum(quorum) {
-            return member.others().difference(holders);
+            return member.other_members().difference(holders);
         }
         // In a quorum system that depends on more than the number of members, the last member added may make an earlier
         // one superfluous.
@@ -196,12 +199,12 @@ impl Replication {
 
 impl Replica {
     /// Retransmits late proposals, and schedules the next check.
-    pub(crate) fn retry_late(&mut self, context: &mut StepContext) {
+    pub(crate) fn retransmit_late_proposals(&mut self, context: &mut StepContext) {
         self.retry_proposals(context);
         self.replication.retry_delegations(context, &self.member);
         let Replication { delegations, proposals, .. } = &self.replication;
         let flights = delegations.values().map(|delegation| &delegation.flight).chain(proposals.unchosen());
-        let send_times = flights.filter(|flight| flight.can_widen(self.member.id)).map(|flight| flight.sent);
+        let send_times = flights.filter(|flight| flight.has_unsent_acceptors(self.member.id)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
         let retry_timeout = self.replication.latency.retry_timeout(&self.member.options);
@@ -239,12 +242,12 @@ impl Replica {
         let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(delegated));
         let holders = tally.accepted().with(me).with(from);
         let targets = self.replication.initial_acceptors(&self.member, &self.requests, context.now, holders);
-        let flight = Flight::new(tally, context.now, me, targets);
+        let flight = InFlightProposal::new(tally, context.now, me, targets);
         self.replication.delegations.insert(index, Delegation { flight, commit_index });
         if targets.is_some() {
             self.replication.arm_overdue_timer(&self.member, context.now);
         }
-        let acceptors = targets.unwrap_or(self.member.others().difference(holders));
+        let acceptors = targets.unwrap_or(self.member.other_members().difference(holders));
         context
             .send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store_proposal(context, view, index, batch, me);
@@ -252,7 +255,7 @@ impl Replica {
     }
 
     /// Counts an acceptance of a proposal that this replica runs as a delegate.
-    pub(super) fn delegated_accepted(&mut self, context: &mut StepContext, vote: Vote) {
+    pub(super) fn count_delegated_vote(&mut self, context: &mut StepContext, vote: Vote) {
         let Proposal { view, index, digest } = vote.proposal();
         if view != self.member.promised() {
             return context.ignore(Ignored::OldView);
@@ -265,7 +268,7 @@ impl Replica {
         flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         self.replication.delegations.remove(&index);
         let recipients =
-            if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };
+            if self.member.options.explicit_commit { self.member.other_members() } else { NodeSet::only(view.node) };
         context.send(recipients.without(self.member.id), PeerMessage::Chosen { view, index, digest });
         self.commit_chosen(context, chosen);
     }
@@ -284,7 +287,7 @@ pub(crate) fn is_healthy(member: &Member, now: Time, node: NodeId) -> bool {
 pub(crate) fn acked_recently(member: &Member, leader: &Leader, now: Time, node: NodeId) -> bool {
     let timeout = member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
     let is_recent = |time: Time| now.since(time) < timeout;
-    is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.heard_at))
+    is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.last_contact_at))
 }
 
 /// Whether followers forward more than this leader can commit. Their acceptances then seem late, so most batches
@@ -303,7 +306,7 @@ mod tests {
         cluster().take(0).with_test_context(|replica, _| {
             let member = &replica.member;
             let leader = replica.member.paxos.leader().unwrap();
-            let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
+            let end = leader.acks[&NodeId(1)].last_contact_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
             assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);
         });
     }

@@ -76,7 +76,7 @@ impl PeerLatency {
 
     /// The base-2 logarithm of how many times slower `node` is than the fastest member; [`SUSPECTED`] if it is
     /// suspected.
-    pub(super) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
+    pub(super) fn slowness(&self, node: NodeId, now: Time, options: &Options) -> u32 {
         let Some(member) = self.members.get(&node) else { return 0 };
         if now < member.suspected_until {
             return SUSPECTED;
@@ -134,22 +134,22 @@ mod tests {
         }
     }
 
-    fn lags(latency: &PeerLatency, millis: u64) -> [u32; 2] {
-        [N1, N2].map(|node| latency.lag(node, at(millis), &Options::default()))
+    fn slownesses(latency: &PeerLatency, millis: u64) -> [u32; 2] {
+        [N1, N2].map(|node| latency.slowness(node, at(millis), &Options::default()))
     }
 
     #[test]
     fn slow_ack_is_remembered_for_a_while() {
         let mut latency = PeerLatency::default();
-        assert_eq!(lags(&latency, 0), [0, 0]);
+        assert_eq!(slownesses(&latency, 0), [0, 0]);
         run_heartbeats(&mut latency, 1, 3, 25);
-        assert_eq!(lags(&latency, 700), [0, 0]);
+        assert_eq!(slownesses(&latency, 700), [0, 0]);
         run_heartbeats(&mut latency, 4, 1, 180);
-        assert_eq!(lags(&latency, 980), [0, 3]);
+        assert_eq!(slownesses(&latency, 980), [0, 3]);
         run_heartbeats(&mut latency, 5, 4, 20);
-        assert_eq!(lags(&latency, 1780), [0, 3]);
+        assert_eq!(slownesses(&latency, 1780), [0, 3]);
         run_heartbeats(&mut latency, 9, 9, 20);
-        assert_eq!(lags(&latency, 3580), [0, 0]);
+        assert_eq!(slownesses(&latency, 3580), [0, 0]);
     }
 
     #[test]
@@ -157,13 +157,13 @@ mod tests {
         let mut latency = PeerLatency::default();
         run_heartbeats(&mut latency, 1, 2, 20);
         latency.heartbeat_sent([N1, N2].into_iter().collect(), 3, at(600));
-        assert_eq!(lags(&latency, 640), [0, 0]);
-        assert_eq!(lags(&latency, 660), [1, 1]);
+        assert_eq!(slownesses(&latency, 640), [0, 0]);
+        assert_eq!(slownesses(&latency, 660), [1, 1]);
         latency.heartbeat_acked(N1, 3, at(661), &Options::default());
-        assert_eq!(lags(&latency, 750), [1, 2]);
+        assert_eq!(slownesses(&latency, 750), [1, 2]);
         // The acknowledgement of a later heartbeat ends the wait, but does not measure a round trip.
         latency.heartbeat_acked(N2, 4, at(800), &Options::default());
-        assert_eq!(lags(&latency, 2000), [1, 0]);
+        assert_eq!(slownesses(&latency, 2000), [1, 0]);
     }
 
     #[test]

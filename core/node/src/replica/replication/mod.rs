@@ -32,8 +32,8 @@ mod latency;
 mod proposals;
 
 use super::{
-    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, leader::Leader, member::Member,
-    step_context::StepContext,
+    Replica, election::failures::is_acknowledged_by_quorum, flow::request_queue::RequestQueue, leader::Leader,
+    member::Member, step_context::StepContext,
 };
 use crate::{
     audit::AuditResult,
@@ -50,7 +50,7 @@ use crate::{
 use alloc::{collections::BTreeMap, vec::Vec};
 use delegation::Delegation;
 use latency::PeerLatency;
-use proposals::{Accept, Flight, Proposals};
+use proposals::{Accept, InFlightProposal, Proposals};
 
 /// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
 const UNFOLLOWED_BATCHES_MAX: u64 = 16;
@@ -61,7 +61,7 @@ pub(crate) struct Replication {
     proposals: Proposals,
     inflights: BTreeMap<NodeId, Inflights>,
     /// The batches chosen in this loop iteration that no proposal has announced. Empty without `explicit_commit`.
-    unannounced: Vec<(Index, Digest)>,
+    unannounced_chosen: Vec<(Index, Digest)>,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     delegation_count: u64,
     /// The proposals that this member runs for the leader, at most `WINDOW_MAX`.
@@ -72,7 +72,7 @@ pub(crate) struct Replication {
     overdue_at: Option<Time>,
     /// The first late proposal that the last retransmission left out, and how many proposals that retransmission
     /// covered.
-    left_out: Option<(Index, usize)>,
+    next_to_retransmit: Option<(Index, usize)>,
 }
 
 /// The batches in flight to one follower.
@@ -81,7 +81,7 @@ struct Inflights {
     /// The follower's send window, in which each batch is identified by its log index.
     send_window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
-    retransmitted: Time,
+    retransmitted_at: Time,
 }
 
 impl Replication {
@@ -109,8 +109,8 @@ impl Replication {
         }
     }
 
-    pub(super) fn wants_to_announce(&self) -> bool {
-        !self.unannounced.is_empty()
+    pub(super) fn wants_to_announce_chosen(&self) -> bool {
+        !self.unannounced_chosen.is_empty()
     }
 
     /// Returns two subsets of `acceptors`. Members of the first have capacity for the batch in their send window, and
@@ -135,14 +135,15 @@ impl Replication {
         let mut with_batch = NodeSet::EMPTY;
         let mut with_digest = NodeSet::EMPTY;
         for peer in acceptors.iter() {
-            let Inflights { send_window, retransmitted } = self.inflights.entry(peer).or_insert_with(|| Inflights {
-                send_window: SendWindow::new(Path::Commit, Nanos(timeout.0 / 2), timeout, link_bytes as u64 / 2),
-                retransmitted: Time::ZERO,
-            });
+            let Inflights { send_window, retransmitted_at: retransmitted } =
+                self.inflights.entry(peer).or_insert_with(|| Inflights {
+                    send_window: SendWindow::new(Path::Commit, Nanos(timeout.0 / 2), timeout, link_bytes as u64 / 2),
+                    retransmitted_at: Time::ZERO,
+                });
             let is_full = send_window.in_flight() >= send_window.capacity();
             let is_behind = is_full
-                && send_window.oldest_age(now) >= lag_min
-                && send_window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+                && send_window.oldest_flight_age(now) >= lag_min
+                && send_window.oldest_flight().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
             // follower's link free for the snapshot.
             let lacks_state = batch.is_large() && ack_of(peer).is_some_and(|ack| ack.lacks_state);
@@ -158,12 +159,13 @@ impl Replication {
     }
 
     /// Selects the oldest late proposals, as many as one retransmission may cover.
-    fn select_late(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
+    fn select_late_proposals(&mut self, context: &mut StepContext, member: &Member) -> Vec<Proposal> {
         let now = context.now;
         let timeout = self.latency.retry_timeout(&member.options);
         let late = self.proposals.unchosen().filter(|flight| flight.is_late(member, now, timeout));
         let mut late = late.map(|flight| flight.tally.proposal());
-        let count_max = match self.left_out.zip(self.proposals.unchosen().next().map(Flight::index)) {
+        let count_max = match self.next_to_retransmit.zip(self.proposals.unchosen().next().map(InFlightProposal::index))
+        {
             Some(((left_out, count), first)) if first < left_out => {
                 return late.take_while(|proposal| proposal.index < left_out).take(count).collect();
             }
@@ -171,8 +173,8 @@ impl Replication {
             _ => member.options.limits.resend_proposals,
         };
         let selected: Vec<Proposal> = late.by_ref().take(count_max).collect();
-        context.at_limit(Limit::ResendProposals, selected.len() == count_max);
-        self.left_out = late.next().map(|proposal| (proposal.index, count_max));
+        context.report_if_at_limit(Limit::ResendProposals, selected.len() == count_max);
+        self.next_to_retransmit = late.next().map(|proposal| (proposal.index, count_max));
         selected
     }
 
@@ -186,10 +188,10 @@ impl Replication {
         index: Index,
         attempt: u32,
     ) {
-        let (flight, commit_index) = if member.leads(view) {
+        let (flight, commit_index) = if member.leads_view(view) {
             self.acknowledge(context.now, from, index);
             let needs_vote =
-                |flight: &&mut Flight| !flight.tally.is_chosen() && !flight.tally.accepted().contains(from);
+                |flight: &&mut InFlightProposal| !flight.tally.is_chosen() && !flight.tally.accepted().contains(from);
             (self.proposals.get_mut(index).filter(needs_vote), member.paxos.advertised_commit_index())
         } else if let Some(delegation) = self.delegations.get_mut(&index).filter(|_| view == member.promised()) {
             (Some(&mut delegation.flight), delegation.commit_index)
@@ -198,7 +200,7 @@ impl Replication {
         };
         if let Some(flight) = flight
             && let Some(batch) = member.log().find(index, flight.tally.proposal().digest).cloned()
-            && flight.grant_copy(from, attempt)
+            && flight.grant_batch_copy(from, attempt)
         {
             return context
                 .send_to(from, PeerMessage::Accept { view, index, batch, commit_index, coordinator: member.id });
@@ -210,8 +212,8 @@ impl Replication {
     /// later view, so the message is safe however late or often it arrives. If it is lost, the next heartbeat carries
     /// the commit index.
     pub(super) fn announce_chosen(&mut self, context: &mut StepContext, member: &Member) {
-        let others = member.others().union(member.links.learner_ids());
-        for (index, digest) in self.unannounced.drain(..) {
+        let others = member.other_members().union(member.links.learner_ids());
+        for (index, digest) in self.unannounced_chosen.drain(..) {
             context.send_with(others, || PeerMessage::Chosen { view: member.promised(), index, digest });
         }
     }
@@ -239,11 +241,11 @@ impl Replica {
         if coordinator == me {
             // Always include the origin. If it had to fetch the batch, it might get a snapshot instead, and then could
             // not reply to its client.
-            let origin = member.others().intersection(origin.into_iter().collect());
+            let origin = member.other_members().intersection(origin.into_iter().collect());
             targets = replication
                 .initial_acceptors(member, requests, now, NodeSet::only(me))
                 .map(|initial| initial.union(origin));
-            let acceptors = targets.unwrap_or(member.others());
+            let acceptors = targets.unwrap_or(member.other_members());
             let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
                 true => (acceptors, NodeSet::EMPTY),
@@ -253,7 +255,7 @@ impl Replica {
             context.send_with(with_batch, || accept().message());
             context.send_with(with_digest, || accept().retransmission(0));
             if targets.is_none() {
-                replication.unannounced.retain(|(chosen, _)| *chosen > commit_index);
+                replication.unannounced_chosen.retain(|(chosen, _)| *chosen > commit_index);
             }
         } else {
             member.paxos.delegate();
@@ -262,14 +264,14 @@ impl Replica {
         if targets.is_some() || coordinator != me {
             replication.arm_overdue_timer(member, now);
         }
-        replication.proposals.push(Flight::new(tally, now, coordinator, targets));
+        replication.proposals.push(InFlightProposal::new(tally, now, coordinator, targets));
         self.store_proposal(context, view, index, batch, coordinator);
     }
 
     pub(super) fn accepted_received(&mut self, context: &mut StepContext, vote: Vote) {
         let proposal = vote.proposal();
-        if !self.member.leads(proposal.view) {
-            return self.delegated_accepted(context, vote);
+        if !self.member.leads_view(proposal.view) {
+            return self.count_delegated_vote(context, vote);
         }
         self.replication.acknowledge(context.now, vote.voter(), proposal.index);
         let Some(flight) = self.replication.proposals.get_mut(proposal.index) else {
@@ -280,7 +282,7 @@ impl Replica {
             flight.record_latency(context.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.options.explicit_commit {
-            self.replication.unannounced.push((proposal.index, proposal.digest));
+            self.replication.unannounced_chosen.push((proposal.index, proposal.digest));
         }
         self.commit_chosen(context, chosen);
     }
@@ -288,7 +290,7 @@ impl Replica {
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not responded.
     fn retry_proposals(&mut self, context: &mut StepContext) {
-        for Proposal { view, index, .. } in self.replication.select_late(context, &self.member) {
+        for Proposal { view, index, .. } in self.replication.select_late_proposals(context, &self.member) {
             let batch = self.member.log().accepted_batch(index).clone();
             let commit_index = self.member.paxos.advertised_commit_index();
             let reassigned = self.replication.reassign(context, &self.member, index, &batch);
@@ -309,7 +311,7 @@ impl Replica {
     /// every batch up to j - W (H9).
     pub(super) fn propose_recovered_range(&mut self, context: &mut StepContext) {
         while let Some(leader) = self.member.paxos.leader()
-            && let Some(RecoveredBatch { batch, is_chosen }) = leader.next_recovered().cloned()
+            && let Some(RecoveredBatch { batch, is_chosen }) = leader.next_recovered_batch().cloned()
             && !awaits_followers(&self.member, leader, context.now)
             && let Some(slot) = self.member.paxos.next_slot()
         {
@@ -321,7 +323,7 @@ impl Replica {
             // Followers that lack the batch fetch it once the commit index has passed its index.
             match self.member.paxos.commit_recovered(context) {
                 Ok(Some(tally)) => {
-                    self.replication.proposals.push(Flight::new(tally, context.now, self.member.id, None))
+                    self.replication.proposals.push(InFlightProposal::new(tally, context.now, self.member.id, None))
                 }
                 Ok(None) => return,
                 Err(Diverged) => {
@@ -342,5 +344,5 @@ impl Replica {
 fn awaits_followers(member: &Member, leader: &Leadership<Leader>, now: Time) -> bool {
     leader.next_index() > member.commit_index().plus(UNFOLLOWED_BATCHES_MAX)
         && !leader.was_elected_by_phase2_quorum
-        && !is_acknowledged(member, leader, now)
+        && !is_acknowledged_by_quorum(member, leader, now)
 }

@@ -45,68 +45,78 @@ impl Accept {
 
 /// One proposal in flight. Its batch is in the log, because this member has accepted it.
 #[derive(Clone, Debug)]
-pub(crate) struct Flight {
+pub(crate) struct InFlightProposal {
     pub(super) tally: Tally,
     /// The replica that runs phase 2 now: the leader or a delegate.
     pub(super) coordinator: NodeId,
     /// The delegates that did not finish phase 2 for this proposal in time.
     pub(super) late_delegates: NodeSet,
     /// The members that got the proposal first, in thrifty mode; `None` if all did.
-    targets: Option<NodeSet>,
+    initial_targets: Option<NodeSet>,
     proposed_at: Time,
     /// When the proposal was last sent.
     pub(super) sent: Time,
     /// How many times this member has retransmitted the proposal.
-    resent: u32,
+    retransmissions: u32,
     /// The members that have requested another copy of a large batch, each with the value of `resent` at that time.
-    copies: Vec<(NodeId, u32)>,
+    copy_requests: Vec<(NodeId, u32)>,
 }
 
-impl Flight {
+impl InFlightProposal {
     pub(super) fn new(tally: Tally, now: Time, coordinator: NodeId, targets: Option<NodeSet>) -> Self {
         let late_delegates = NodeSet::EMPTY;
         let copies = Vec::new();
-        Self { tally, coordinator, late_delegates, targets, proposed_at: now, sent: now, resent: 0, copies }
+        Self {
+            tally,
+            coordinator,
+            late_delegates,
+            initial_targets: targets,
+            proposed_at: now,
+            sent: now,
+            retransmissions: 0,
+            copy_requests: copies,
+        }
     }
 
     pub(super) fn index(&self) -> Index {
         self.tally.proposal().index
     }
 
-    fn is_first_try(&self) -> bool {
-        self.resent == 0 && self.late_delegates.is_empty()
+    fn is_first_attempt(&self) -> bool {
+        self.retransmissions == 0 && self.late_delegates.is_empty()
     }
 
     /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
     pub(super) fn record_latency(&self, now: Time, latency: &mut PeerLatency, options: &Options) {
-        if self.is_first_try() {
+        if self.is_first_attempt() {
             latency.record_batch_latency(self.sent, now, options);
         }
     }
 
     /// Whether there are members that have not been sent the proposal, because so far it went only to a delegate or to
     /// one quorum.
-    pub(super) fn can_widen(&self, me: NodeId) -> bool {
-        self.resent == 0 && (self.targets.is_some() || self.coordinator != me)
+    pub(super) fn has_unsent_acceptors(&self, me: NodeId) -> bool {
+        self.retransmissions == 0 && (self.initial_targets.is_some() || self.coordinator != me)
     }
 
-    /// Whether it is time to send the proposal again. `retry_timeout` applies if [`Flight::can_widen`] is true.
+    /// Whether it is time to send the proposal again. `retry_timeout` applies if
+    /// [`InFlightProposal::has_unsent_acceptors`] is true.
     pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Nanos) -> bool {
         let interval = member.retry_interval();
-        let backoff = interval.times(1 << self.resent.min(BACKOFF_DOUBLINGS_MAX));
+        let backoff = interval.times(1 << self.retransmissions.min(BACKOFF_DOUBLINGS_MAX));
         let backoff = backoff.min(member.options.election_timeout.max(interval));
-        now.since(self.sent) >= if self.can_widen(member.id) { retry_timeout } else { backoff }
+        now.since(self.sent) >= if self.has_unsent_acceptors(member.id) { retry_timeout } else { backoff }
     }
 
     /// Decides whether to send the batch to `peer`, which responded to the `attempt`-th retransmission with `Missing`,
     /// and records the copy. No new copy is sent if one was sent after that retransmission, because that copy may still
     /// arrive.
-    pub(super) fn grant_copy(&mut self, peer: NodeId, attempt: u32) -> bool {
-        if self.copies.iter().any(|(to, resent)| *to == peer && attempt <= *resent) {
+    pub(super) fn grant_batch_copy(&mut self, peer: NodeId, attempt: u32) -> bool {
+        if self.copy_requests.iter().any(|(to, resent)| *to == peer && attempt <= *resent) {
             return false;
         }
-        self.copies.retain(|(to, _)| *to != peer);
-        self.copies.push((peer, self.resent));
+        self.copy_requests.retain(|(to, _)| *to != peer);
+        self.copy_requests.push((peer, self.retransmissions));
         true
     }
 
@@ -121,25 +131,25 @@ impl Flight {
         let Proposal { view, index, digest } = self.tally.proposal();
         let accepted = self.tally.accepted();
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
-        if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
+        if let Some(targets) = self.initial_targets.filter(|_| self.retransmissions == 0) {
             context.emit_event(NodeEvent::Widened { index });
             latency.record_batch_latency(self.sent, context.now, &member.options);
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, context.now, &member.options));
         }
         self.sent = context.now;
-        self.resent += 1;
+        self.retransmissions += 1;
         context.emit_event(NodeEvent::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
-        context.send(member.others().difference(accepted), accept.retransmission(self.resent));
+        context.send(member.other_members().difference(accepted), accept.retransmission(self.retransmissions));
     }
 }
 
 /// The leader's proposals above its commit index, at consecutive indexes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Proposals(VecDeque<Flight>);
+pub(crate) struct Proposals(VecDeque<InFlightProposal>);
 
 impl Proposals {
-    pub(super) fn push(&mut self, flight: Flight) {
+    pub(super) fn push(&mut self, flight: InFlightProposal) {
         self.0.push_back(flight);
     }
 
@@ -153,11 +163,11 @@ impl Proposals {
         proposed_at
     }
 
-    pub(super) fn get_mut(&mut self, index: Index) -> Option<&mut Flight> {
+    pub(super) fn get_mut(&mut self, index: Index) -> Option<&mut InFlightProposal> {
         self.0.get_mut(usize::try_from(index.0.checked_sub(self.0.front()?.index().0)?).ok()?)
     }
 
-    pub(super) fn unchosen(&self) -> impl Iterator<Item = &Flight> {
+    pub(super) fn unchosen(&self) -> impl Iterator<Item = &InFlightProposal> {
         self.0.iter().filter(|flight| !flight.tally.is_chosen())
     }
 
@@ -171,6 +181,6 @@ impl Proposals {
 
     /// Whether the first unchosen proposal is at or below `index`, and had to be sent again.
     pub(crate) fn is_stalled_up_to(&self, index: Index) -> bool {
-        self.unchosen().next().is_some_and(|first| first.index() <= index && !first.is_first_try())
+        self.unchosen().next().is_some_and(|first| first.index() <= index && !first.is_first_attempt())
     }
 }

@@ -51,13 +51,13 @@ pub use counting::TimestampFilter;
 pub use lifetimes::Lifetimes;
 pub use replies::IN_FLIGHT_MAX;
 
-use super::{Access, ApplyContext, PREFETCH_MAX, Scrubbed, Service, capture::Captured, hash_words, word_bytes};
+use super::{Access, ApplyContext, PREFETCH_MAX, ScrubResult, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, Command},
     caller::{
         CallerRef,
-        permissions::{Action, Denial, USE_OF_SESSION},
+        permissions::{Action, Denial, SESSION_DENIAL_TEXT},
     },
     configuration::{
         Configuration,
@@ -99,7 +99,7 @@ pub enum CommandResult {
         /// The service's reply, or possibly its summary if this is a duplicate request.
         payload: Bytes,
         /// Whether this copy of the command was executed, rather than an earlier copy.
-        first: bool,
+        is_first_execution: bool,
     },
     /// The client has already acknowledged this request.
     Stale,
@@ -150,9 +150,9 @@ pub struct Machine<S> {
     /// The capacities, if the current snapshot has yet to return them.
     captured_capacities: Option<Capacities>,
     /// Progress of the current snapshot.
-    capture: SnapshotStage,
+    snapshot_stage: SnapshotStage,
     /// The ids from [`EndedSessions`] that the current snapshot has yet to return.
-    captured_ended: Vec<SessionId>,
+    captured_ended_sessions: Vec<SessionId>,
     /// Whether a snapshot has encountered sessions or capacities that do not match their hashes.
     is_corrupt: bool,
 }
@@ -220,8 +220,8 @@ impl<S: Service> Machine<S> {
             capacity: Capacity::UNLIMITED,
             capacities_hash: 0,
             captured_capacities: None,
-            capture: SnapshotStage::Idle,
-            captured_ended: Vec::new(),
+            snapshot_stage: SnapshotStage::Idle,
+            captured_ended_sessions: Vec::new(),
             is_corrupt: false,
         }
     }
@@ -277,13 +277,13 @@ impl<S: Service> Machine<S> {
         if let Origin::Waiting { highest } = self.origin
             && let Some(unix_ns) = batch.as_start()
         {
-            let first = crate::service::origin::first_number(highest, unix_ns);
+            let first = crate::service::origin::first_restored_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
-            self.service.set_time_of_day(UnixTime::from_nanos(unix_ns), None);
+            self.service.set_wall_clock_time(UnixTime::from_nanos(unix_ns), None);
         }
         if let Some(capacities) = batch.as_capacities() {
-            Output::put_event(out, NodeEvent::Resized { batch: batch.clone() });
+            Output::put_event(out, NodeEvent::CapacitiesBatch { batch: batch.clone() });
             self.set_capacities(capacities);
         }
         let Some(timestamp) = batch.timestamp() else { return };
@@ -292,11 +292,11 @@ impl<S: Service> Machine<S> {
             self.log_time = self.log_time.max(timestamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Event(NodeEvent::Expired { session })));
-        if timestamp.time_of_day.is_known() {
-            Output::put_event(out, NodeEvent::Timed { batch: batch.clone() });
-            self.service.set_time_of_day(
-                timestamp.time_of_day,
-                timestamp.has_stepped.then(|| self.log_time.since(previous_log_time)),
+        if timestamp.wall_clock_time.is_known() {
+            Output::put_event(out, NodeEvent::TimeOfDayBatch { batch: batch.clone() });
+            self.service.set_wall_clock_time(
+                timestamp.wall_clock_time,
+                timestamp.has_clock_stepped.then(|| self.log_time.since(previous_log_time)),
             );
         }
         self.service.advance(&ApplyContext {
@@ -319,7 +319,7 @@ impl<S: Service> Machine<S> {
                 Err(rejected) => {
                     let denial =
                         if let CommandResult::Denied(denial) = &rejected { denial } else { &Denial::Forbidden };
-                    Output::put_denial(out, caller, denial, USE_OF_SESSION);
+                    Output::put_denial(out, caller, denial, SESSION_DENIAL_TEXT);
                     results.push(rejected);
                     continue;
                 }
@@ -338,7 +338,7 @@ impl<S: Service> Machine<S> {
             }
             results.push(result);
         }
-        replies.distribute(&mut results[first_result..]);
+        replies.distribute_to_results(&mut results[first_result..]);
     }
 
     #[inline]
@@ -357,7 +357,7 @@ impl<S: Service> Machine<S> {
             }
             Command::Request { session, sequence, acked, payload } => {
                 let request = Request { index, position, caller, session, sequence, acked, payload };
-                self.request(&request, replies, out)
+                self.execute_request(&request, replies, out)
             }
             Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => CommandResult::Done,
             Command::KeepAlive { .. } => CommandResult::Expired,
@@ -416,7 +416,7 @@ impl<S: Service> Machine<S> {
     /// table.
     fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
         let user_sessions =
-            owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
+            owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_owned_by(user));
         if user_sessions + self.sessions.len() >= self.limits.sessions.min(self.capacity.sessions as usize) {
             Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
@@ -428,7 +428,12 @@ impl<S: Service> Machine<S> {
         CommandResult::Registered { session, ttl: self.sessions.ttl() }
     }
 
-    fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
+    fn execute_request(
+        &mut self,
+        request: &Request<'_>,
+        replies: &mut BatchReplies,
+        out: &mut Vec<Output>,
+    ) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
         let work_before = self.service.work();
         let reply_bytes = self.capacity.reply_bytes as usize;
@@ -439,7 +444,7 @@ impl<S: Service> Machine<S> {
                 Lookup::OutOfWindow => CommandResult::OutOfWindow,
                 Lookup::Cached(cached) => {
                     out.push(Output::Event(NodeEvent::Repeated { session: id, sequence }));
-                    replies.repeat(position, cached)
+                    replies.append_cached_reply(position, cached)
                 }
                 Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes.min(reply_bytes) => {
                     Output::put_limit(out, Limit::BatchReplyBytes);
@@ -461,7 +466,7 @@ impl<S: Service> Machine<S> {
                         out.push(Output::Event(NodeEvent::Audit {
                             index,
                             caller: caller.to_caller(),
-                            what: description.into(),
+                            description: description.into(),
                         }));
                     }
                     let free_bytes = self.limits.cached_reply_bytes.min(reply_bytes).saturating_sub(cached_bytes);
@@ -470,7 +475,7 @@ impl<S: Service> Machine<S> {
                         self.service.write_reply_summary(reply, summary);
                     });
                     Output::put_event(out, NodeEvent::Executed { index, position, session: id, sequence });
-                    CommandResult::Reply { revision, payload: Bytes::new(), first: true }
+                    CommandResult::Reply { revision, payload: Bytes::new(), is_first_execution: true }
                 }
             }
         });
@@ -505,12 +510,12 @@ impl<S: Service> Machine<S> {
     }
 
     /// Like [`super::Integrity::scrub`], for the parts of the state outside the service.
-    pub(crate) fn scrub_sessions(&mut self, budget: &mut Work) -> Scrubbed {
-        if self.has_intact_lists() { self.sessions.scrub(budget) } else { Scrubbed::Corrupt }
+    pub(crate) fn scrub_sessions(&mut self, budget: &mut Work) -> ScrubResult {
+        if self.are_side_tables_intact() { self.sessions.scrub(budget) } else { ScrubResult::Corrupt }
     }
 
     /// Checks the ended sessions and the capacities. Both lists are short.
-    fn has_intact_lists(&self) -> bool {
+    fn are_side_tables_intact(&self) -> bool {
         self.sessions.ended.is_intact() && self.capacities_hash == self.capacities.hash()
     }
 
@@ -564,44 +569,44 @@ impl<S: Service> Machine<S> {
 
     /// Starts a snapshot of the current state, in constant time.
     pub fn snapshot_begin(&mut self) {
-        self.is_corrupt |= !self.has_intact_lists();
+        self.is_corrupt |= !self.are_side_tables_intact();
         self.sessions.snapshot_begin();
-        self.captured_ended = self.sessions.ended.ids().collect();
+        self.captured_ended_sessions = self.sessions.ended.ids().collect();
         self.captured_capacities = Some(self.capacities.clone()).filter(|capacities| !capacities.is_empty());
         self.service.snapshot_begin();
-        self.capture = SnapshotStage::Sessions;
+        self.snapshot_stage = SnapshotStage::Sessions;
         if self.origin != Origin::Empty {
-            self.capture = SnapshotStage::Origin(self.origin);
+            self.snapshot_stage = SnapshotStage::Origin(self.origin);
         }
     }
 
     /// Appends the next part of the snapshot, like [`Service::snapshot_next`].
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
-        match core::mem::replace(&mut self.capture, SnapshotStage::Idle) {
+        match core::mem::replace(&mut self.snapshot_stage, SnapshotStage::Idle) {
             SnapshotStage::Idle => Captured::End,
             SnapshotStage::Origin(origin) => {
                 part.push(PartTag::Origin as u8);
-                push_words(part, origin.words());
-                self.capture = SnapshotStage::Sessions;
-                Captured::Taken
+                push_words(part, origin.to_words());
+                self.snapshot_stage = SnapshotStage::Sessions;
+                Captured::Returned
             }
             SnapshotStage::Sessions => {
                 if let Some(capacities) = self.captured_capacities.take() {
                     part.push(PartTag::Capacities as u8);
                     part.extend(capacities.encode());
-                    self.capture = SnapshotStage::Sessions;
-                    return Captured::Taken;
+                    self.snapshot_stage = SnapshotStage::Sessions;
+                    return Captured::Returned;
                 }
-                if let Some(id) = self.captured_ended.pop() {
+                if let Some(id) = self.captured_ended_sessions.pop() {
                     part.push(PartTag::Ended as u8);
                     push_words(part, [id.index.0, u64::from(id.position)]);
-                    self.capture = SnapshotStage::Sessions;
-                    return Captured::Taken;
+                    self.snapshot_stage = SnapshotStage::Sessions;
+                    return Captured::Returned;
                 }
                 let mut captured_session = None;
                 let captured = self.sessions.snapshot_next(&mut captured_session);
                 let next = if captured == Captured::End { SnapshotStage::Service } else { SnapshotStage::Sessions };
-                self.capture = captured_session.map_or(next, |session| {
+                self.snapshot_stage = captured_session.map_or(next, |session| {
                     self.is_corrupt |= !session.is_intact;
                     let (id, last_active, mark) = session.head();
                     part.push(PartTag::Session as u8);
@@ -613,23 +618,23 @@ impl<S: Service> Machine<S> {
             }
             SnapshotStage::Replies(session, after) => {
                 let Some((sequence, revision, payload)) = session.reply(after) else {
-                    self.capture = SnapshotStage::Sessions;
+                    self.snapshot_stage = SnapshotStage::Sessions;
                     return Captured::Skipped;
                 };
                 part.push(PartTag::Reply as u8);
                 push_words(part, [sequence.0, revision.0]);
                 part.extend_from_slice(payload.bytes());
-                self.capture = SnapshotStage::Replies(session, sequence);
-                Captured::Taken
+                self.snapshot_stage = SnapshotStage::Replies(session, sequence);
+                Captured::Returned
             }
             SnapshotStage::Service => {
                 let start = part.len();
                 part.push(PartTag::Service as u8);
                 let captured = self.service.snapshot_next(part);
                 if captured != Captured::End {
-                    self.capture = SnapshotStage::Service;
+                    self.snapshot_stage = SnapshotStage::Service;
                 }
-                if captured != Captured::Taken {
+                if captured != Captured::Returned {
                     part.truncate(start);
                 }
                 captured
@@ -640,10 +645,10 @@ impl<S: Service> Machine<S> {
     /// Aborts the current snapshot, if there is one.
     pub fn snapshot_end(&mut self) {
         self.sessions.snapshot_end();
-        self.captured_ended.clear();
+        self.captured_ended_sessions.clear();
         self.captured_capacities = None;
         self.service.snapshot_end();
-        self.capture = SnapshotStage::Idle;
+        self.snapshot_stage = SnapshotStage::Idle;
     }
 
     /// An empty state with the given log time and timestamp filter, ready to restore a snapshot taken at `applied`.
@@ -683,7 +688,7 @@ impl<S: Service> Machine<S> {
     pub fn restore(&mut self, part: &[u8]) -> bool {
         let Some((tag, rest)) = part.split_first() else { return false };
         match *tag {
-            tag if tag == PartTag::Session as u8 => match words(rest) {
+            tag if tag == PartTag::Session as u8 => match split_words(rest) {
                 Some(([index, position, last_active, mark, owner], [])) => {
                     u32::try_from(position).is_ok_and(|position| {
                         let id = SessionId { index: Index(index), position };
@@ -696,7 +701,7 @@ impl<S: Service> Machine<S> {
                 }
                 _ => false,
             },
-            tag if tag == PartTag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
+            tag if tag == PartTag::Reply as u8 => split_words(rest).is_some_and(|([sequence, revision], reply)| {
                 self.sessions.restore_reply(
                     Sequence(sequence),
                     Revision(revision),
@@ -704,13 +709,13 @@ impl<S: Service> Machine<S> {
                     self.limits.cached_reply_bytes,
                 )
             }),
-            tag if tag == PartTag::Ended as u8 => match words(rest) {
+            tag if tag == PartTag::Ended as u8 => match split_words(rest) {
                 Some(([index, position], [])) => u32::try_from(position)
                     .map(|position| self.sessions.ended.insert(SessionId { index: Index(index), position }))
                     .is_ok(),
                 _ => false,
             },
-            tag if tag == PartTag::Origin as u8 => match words(rest) {
+            tag if tag == PartTag::Origin as u8 => match split_words(rest) {
                 Some((words, [])) => {
                     Origin::from_words(words, self.applied).map(|origin| self.origin = origin).is_some()
                 }
@@ -726,7 +731,7 @@ impl<S: Service> Machine<S> {
 
     /// Audits the sessions and the service. `has_snapshot` says whether a snapshot is being taken.
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
-        audit::require(has_snapshot || self.capture == SnapshotStage::Idle, "a snapshot was never ended")?;
+        audit::require(has_snapshot || self.snapshot_stage == SnapshotStage::Idle, "a snapshot was never ended")?;
         self.sessions.audit(has_snapshot)?;
         self.service.audit()
     }
@@ -748,7 +753,7 @@ fn push_words<const N: usize>(part: &mut Vec<u8>, words: [u64; N]) {
 }
 
 /// Splits `bytes` into its first `N` little-endian integers and the remaining bytes.
-fn words<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
+fn split_words<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
     let mut words = [0; N];
     for word in &mut words {
         let (first, rest) = bytes.split_first_chunk()?;
@@ -767,14 +772,21 @@ fn hash_state(service: u64, sessions: u64, log_time: Time, revision: Revision) -
 /// a slice, the replies of the whole batch would stay in memory.
 struct BatchReplies {
     bytes: Vec<u8>,
-    /// For each reply: its position in the batch, and its start and end in `bytes`.
-    reply_ranges: Vec<(u32, usize, usize)>,
+    reply_ranges: Vec<ReplyRange>,
     /// For each tenant, the work that its requests in this batch have caused beyond their allowance.
     debts: Debts,
 }
 
 /// Bytes reserved for each reply. Most replies are about this size.
 const REPLY_BYTES_ESTIMATE: usize = 16;
+
+/// Where one reply is stored in [`BatchReplies::bytes`].
+struct ReplyRange {
+    /// The position of the request in its batch.
+    position: u32,
+    start: usize,
+    end: usize,
+}
 
 impl BatchReplies {
     fn new(commands: usize, limits: &Limits) -> Self {
@@ -789,12 +801,12 @@ impl BatchReplies {
         let start = self.bytes.len();
         write(&mut self.bytes);
         assert!(self.bytes.len() >= start, "a service appends to the reply buffer, which holds others' replies too");
-        self.reply_ranges.push((position, start, self.bytes.len()));
+        self.reply_ranges.push(ReplyRange { position, start, end: self.bytes.len() });
         &self.bytes[start..]
     }
 
     /// The result for a duplicate request, whose reply is `cached`.
-    fn repeat(&mut self, position: u32, cached: &CachedReply) -> CommandResult {
+    fn append_cached_reply(&mut self, position: u32, cached: &CachedReply) -> CommandResult {
         let payload = match cached.payload() {
             Payload::Inline(reply) => {
                 self.append(position, |bytes| bytes.extend_from_slice(reply.as_slice()));
@@ -802,22 +814,22 @@ impl BatchReplies {
             }
             Payload::Shared(reply) => reply.clone(),
         };
-        CommandResult::Reply { revision: cached.revision(), payload, first: false }
+        CommandResult::Reply { revision: cached.revision(), payload, is_first_execution: false }
     }
 
     /// Gives each result its slice of the buffer. The last result takes the buffer itself, so that a batch with a
     /// single reply needs no shared buffer.
-    fn distribute(mut self, results: &mut [CommandResult]) {
+    fn distribute_to_results(mut self, results: &mut [CommandResult]) {
         let mut rest = Bytes::from(self.bytes);
         let last = self.reply_ranges.pop();
         let mut set_payload = |position: u32, reply: Bytes| match &mut results[position as usize] {
             CommandResult::Reply { payload, .. } => *payload = reply,
             other => unreachable!("only replies have a span, not {other:?}"),
         };
-        for (position, start, end) in self.reply_ranges {
+        for ReplyRange { position, start, end } in self.reply_ranges {
             set_payload(position, rest.slice(start..end));
         }
-        if let Some((position, start, end)) = last {
+        if let Some(ReplyRange { position, start, end }) = last {
             rest.truncate(end);
             set_payload(position, rest.split_off(start));
         }

@@ -28,7 +28,7 @@ const INLINE_MAX: usize = REPLY_SUMMARY_MAX;
 /// - `shared_bytes` is the total length of the long replies, which are stored as [`Payload::Shared`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Replies {
-    mark: Sequence,
+    acked: Sequence,
     slots: VecDeque<Option<CachedReply>>,
     hash_sum: u64,
     shared_bytes: usize,
@@ -123,13 +123,13 @@ impl Payload {
 
 impl Replies {
     pub fn new() -> Self {
-        Self { mark: Sequence(0), slots: VecDeque::new(), hash_sum: 0, shared_bytes: 0 }
+        Self { acked: Sequence(0), slots: VecDeque::new(), hash_sum: 0, shared_bytes: 0 }
     }
 
     /// Raises the mark to `acked` if that is higher, and drops the replies up to it.
     #[inline]
     pub fn acknowledge(&mut self, acked: Sequence) {
-        let raised_by = acked.0.saturating_sub(self.mark.0);
+        let raised_by = acked.0.saturating_sub(self.acked.0);
         let dropped = usize::try_from(raised_by).unwrap_or(usize::MAX).min(self.slots.len());
         for _ in 0..dropped {
             if let Some(cached) = self.slots.pop_front().flatten() {
@@ -137,12 +137,12 @@ impl Replies {
                 self.shared_bytes -= cached.payload.shared_bytes();
             }
         }
-        self.mark = self.mark.max(acked);
+        self.acked = self.acked.max(acked);
     }
 
     pub fn look_up(&self, sequence: Sequence) -> Lookup<'_> {
         match self.slot(sequence) {
-            None if sequence <= self.mark => Lookup::Stale,
+            None if sequence <= self.acked => Lookup::Stale,
             None => Lookup::OutOfWindow,
             Some(slot) => match self.slots.get(slot) {
                 Some(Some(cached)) => Lookup::Cached(cached),
@@ -181,9 +181,9 @@ impl Replies {
 
     /// The first cached reply with a sequence number above `after`.
     pub fn next_cached(&self, after: Sequence) -> Option<(Sequence, Revision, &Payload)> {
-        let first = usize::try_from(after.0.saturating_sub(self.mark.0)).unwrap_or(usize::MAX);
+        let first = usize::try_from(after.0.saturating_sub(self.acked.0)).unwrap_or(usize::MAX);
         let (slot, cached) = (first..self.slots.len()).find_map(|slot| Some((slot, self.slots[slot].as_ref()?)))?;
-        Some((Sequence(self.mark.0 + 1 + slot as u64), cached.revision, &cached.payload))
+        Some((Sequence(self.acked.0 + 1 + slot as u64), cached.revision, &cached.payload))
     }
 
     #[inline]
@@ -197,19 +197,19 @@ impl Replies {
         let cached = CachedReply { revision, payload, hash };
         match self.slots.get_mut(slot) {
             None => self.slots.extend(core::iter::once_with(|| Some(cached))),
-            Some(Some(_)) => panic!("a request executed twice: slot {slot} above {}", self.mark),
+            Some(Some(_)) => panic!("a request executed twice: slot {slot} above {}", self.acked),
             Some(empty) => *empty = Some(cached),
         }
     }
 
     /// The slot of `sequence`, if it is within the reply window.
     fn slot(&self, sequence: Sequence) -> Option<usize> {
-        let offset = sequence.0.checked_sub(self.mark.0)?.checked_sub(1)?;
+        let offset = sequence.0.checked_sub(self.acked.0)?.checked_sub(1)?;
         (offset < IN_FLIGHT_MAX as u64).then_some(offset as usize)
     }
 
-    pub fn mark(&self) -> Sequence {
-        self.mark
+    pub fn acked(&self) -> Sequence {
+        self.acked
     }
 
     pub fn fingerprint(&self) -> u64 {
@@ -225,7 +225,7 @@ impl Replies {
         let mut shared_bytes = 0;
         for (offset, cached) in (1..).zip(&self.slots) {
             if let Some(cached) = cached {
-                let sequence = self.mark.0 + offset;
+                let sequence = self.acked.0 + offset;
                 hash_sum = hash_sum.wrapping_add(cached.payload.hash(hash_words([sequence, cached.revision.0])));
                 shared_bytes += cached.payload.shared_bytes();
             }

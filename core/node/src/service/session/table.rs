@@ -10,7 +10,7 @@ use crate::{
     ids::{Revision, Sequence, SessionId},
     limits::Limits,
     service::{
-        Scrubbed, Sweep,
+        ScrubResult, Sweep,
         capture::{Capture, Captured},
         hash_words,
         work::{self, Work},
@@ -33,7 +33,7 @@ pub(super) struct Sessions {
     expiry_queue: BTreeSet<(Time, SessionId)>,
     pub ended: EndedSessions,
     /// The number of sessions of each owner.
-    owned: Shares,
+    sessions_per_owner: Shares,
     hash_sum: u64,
     cached_bytes: usize,
     /// The snapshot in progress.
@@ -60,7 +60,7 @@ struct Session {
     /// Log time of the last request.
     last_active: Time,
     /// When to check whether this session has expired: the time of its entry in `Sessions::expiry_queue`.
-    check_at: Time,
+    expiry_check_at: Time,
     hash: u64,
 }
 
@@ -75,7 +75,7 @@ impl Session {
 
     fn compute_hash(&self, id: SessionId, replies_hash: u64) -> u64 {
         let hash =
-            hash_words([id.index.0, u64::from(id.position), self.last_active.0, self.replies.mark().0, replies_hash]);
+            hash_words([id.index.0, u64::from(id.position), self.last_active.0, self.replies.acked().0, replies_hash]);
         self.owner.map_or(hash, |owner| hash_words([hash, owner.get()]))
     }
 }
@@ -84,7 +84,7 @@ impl CapturedSession {
     /// The session's id, the log time of its last request, and the sequence number up to which its client has
     /// acknowledged the replies.
     pub fn head(&self) -> (SessionId, Time, Sequence) {
-        (self.id, self.last_active, self.replies.mark())
+        (self.id, self.last_active, self.replies.acked())
     }
 
     /// The first cached reply with a sequence number above `after`.
@@ -100,7 +100,7 @@ impl Sessions {
             by_id: BTreeMap::new(),
             expiry_queue: BTreeSet::new(),
             ended: EndedSessions::new(&Limits::DEFAULT),
-            owned: Shares::default(),
+            sessions_per_owner: Shares::default(),
             hash_sum: 0,
             cached_bytes: 0,
             capture: None,
@@ -124,8 +124,8 @@ impl Sessions {
     }
 
     /// The number of open sessions that belong to `owner`.
-    pub fn count_of(&self, owner: NonZeroU64) -> usize {
-        self.owned.of(Tenant(owner.get()))
+    pub fn count_owned_by(&self, owner: NonZeroU64) -> usize {
+        self.sessions_per_owner.of(Tenant(owner.get()))
     }
 
     /// Closes every session whose lifetime is over at log time `now`.
@@ -139,7 +139,7 @@ impl Sessions {
                 self.close(id);
                 on_expired(id);
             } else {
-                session.check_at = expires;
+                session.expiry_check_at = expires;
                 self.expiry_queue.remove(&(check_at, id));
                 self.expiry_queue.insert((expires, id));
             }
@@ -149,7 +149,8 @@ impl Sessions {
     pub fn register(&mut self, id: SessionId, now: Time) {
         self.save_for_snapshot(id);
         let check_at = now + self.ttl;
-        let mut session = Session { owner: None, replies: Replies::new(), last_active: now, check_at, hash: 0 };
+        let mut session =
+            Session { owner: None, replies: Replies::new(), last_active: now, expiry_check_at: check_at, hash: 0 };
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_add(session.hash);
         self.expiry_queue.insert((check_at, id));
@@ -163,9 +164,9 @@ impl Sessions {
             self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
             self.cached_bytes -= session.replies.shared_bytes();
             if let Some(owner) = session.owner {
-                self.owned.subtract(Tenant(owner.get()), 1);
+                self.sessions_per_owner.subtract(Tenant(owner.get()), 1);
             }
-            self.expiry_queue.remove(&(session.check_at, id));
+            self.expiry_queue.remove(&(session.expiry_check_at, id));
             if id.is_offered() {
                 self.ended.insert(id);
             }
@@ -181,7 +182,7 @@ impl Sessions {
         if let Some(session) = self.by_id.get_mut(&id) {
             self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
             session.owner = Some(owner);
-            self.owned.add(Tenant(owner.get()), 1);
+            self.sessions_per_owner.add(Tenant(owner.get()), 1);
             session.rehash(id);
             self.hash_sum = self.hash_sum.wrapping_add(session.hash);
         }
@@ -231,10 +232,10 @@ impl Sessions {
         self.hash_sum.wrapping_add(self.ended.fingerprint())
     }
 
-    pub fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+    pub fn scrub(&mut self, budget: &mut Work) -> ScrubResult {
         self.sweep.step(&self.by_id, budget, |id, session| {
-            let is_intact = session.is_intact(*id) && self.expiry_queue.contains(&(session.check_at, *id));
-            is_intact.then(|| 2 * work::SEARCH + work::comparing(session.replies.shared_bytes()))
+            let is_intact = session.is_intact(*id) && self.expiry_queue.contains(&(session.expiry_check_at, *id));
+            is_intact.then(|| 2 * work::SEARCH + work::cost_of_comparing(session.replies.shared_bytes()))
         })
     }
 
@@ -270,7 +271,8 @@ impl Sessions {
             return false;
         }
         let check_at = last_active + self.ttl;
-        let mut session = Session { owner: None, replies: Replies::new(), last_active, check_at, hash: 0 };
+        let mut session =
+            Session { owner: None, replies: Replies::new(), last_active, expiry_check_at: check_at, hash: 0 };
         session.replies.acknowledge(mark);
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_add(session.hash);
@@ -294,7 +296,7 @@ impl Sessions {
     /// Saves a session for the snapshot in progress, before it changes.
     fn save_for_snapshot(&mut self, id: SessionId) {
         if let Some(capture) = &mut self.capture {
-            capture.keep(&id, || self.by_id.get(&id).cloned());
+            capture.save_original(&id, || self.by_id.get(&id).cloned());
         }
     }
 
@@ -305,13 +307,13 @@ impl Sessions {
             session.replies.audit()?;
             hash_sum = hash_sum.wrapping_add(session.compute_hash(*id, session.replies.fingerprint()));
             cached_bytes += session.replies.shared_bytes();
-            audit::require(session.check_at <= session.last_active + self.ttl, "a session would expire late")?;
+            audit::require(session.expiry_check_at <= session.last_active + self.ttl, "a session would expire late")?;
         }
         audit::require(has_snapshot || self.capture.is_none(), "sessions are saved for a snapshot that has ended")?;
-        let expiry_queue = self.by_id.iter().map(|(id, session)| (session.check_at, *id)).collect();
+        let expiry_queue = self.by_id.iter().map(|(id, session)| (session.expiry_check_at, *id)).collect();
         audit::compare("expiry queue of sessions", &self.expiry_queue, &expiry_queue)?;
         let owners = self.by_id.values().filter_map(|session| Some((Tenant(session.owner?.get()), 1)));
-        audit::compare("sessions of each owner", &self.owned, &owners.collect())?;
+        audit::compare("sessions of each owner", &self.sessions_per_owner, &owners.collect())?;
         audit::compare("bytes of cached replies", self.cached_bytes, cached_bytes)?;
         audit::compare("hash of sessions", self.hash_sum, hash_sum)
     }

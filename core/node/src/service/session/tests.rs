@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     batch::{BatchBuilder, Timestamp},
     ids::{NodeId, View},
-    service::tape::Tape,
+    service::tape::RecordingService,
 };
 use alloc::vec;
 use rand_chacha::{
@@ -19,17 +19,22 @@ const TTL: Nanos = Nanos(100);
 
 /// A state machine to which tests apply batches at consecutive indexes.
 /// Tests refer to a session by its position in `sessions`.
-struct Log {
-    machine: Machine<Tape>,
+struct Harness {
+    machine: Machine<RecordingService>,
     index: u64,
     sessions: Vec<SessionId>,
     events: Vec<NodeEvent>,
 }
 
-impl Log {
+impl Harness {
     /// A log whose first batches open `session_count` sessions at log time zero.
     fn new(session_count: usize) -> Self {
-        let mut log = Self { machine: Machine::new(Tape::default(), TTL), index: 0, sessions: vec![], events: vec![] };
+        let mut log = Self {
+            machine: Machine::new(RecordingService::default(), TTL),
+            index: 0,
+            sessions: vec![],
+            events: vec![],
+        };
         for _ in 0..session_count {
             log.register(0);
         }
@@ -75,8 +80,8 @@ impl Log {
     }
 
     /// A request whose reply is padded with `hundreds` times 100 bytes.
-    fn long_request(&self, session: usize, sequence: u64, acked: u64, hundreds: u8) -> Command {
-        let payload = Bytes::copy_from_slice(&[hundreds, session as u8, sequence as u8]);
+    fn long_request(&self, session: usize, sequence: u64, acked: u64, padding_hundreds: u8) -> Command {
+        let payload = Bytes::copy_from_slice(&[padding_hundreds, session as u8, sequence as u8]);
         let session = self.sessions[session];
         Command::Request { session, sequence: Sequence(sequence), acked: Sequence(acked), payload }
     }
@@ -85,86 +90,90 @@ impl Log {
         self.apply(self.machine.log_time().0, &[command]).remove(0)
     }
 
-    fn executed(&self) -> usize {
+    fn executed_count(&self) -> usize {
         self.machine.service().0.len()
     }
 }
 
 /// The expected result of the `nth` executed request. `first` is false if the result is for a duplicate of that
 /// request.
-fn reply(nth: u64, first: bool) -> CommandResult {
-    CommandResult::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
+fn expected_reply(nth: u64, first: bool) -> CommandResult {
+    CommandResult::Reply {
+        revision: Revision(nth),
+        payload: Bytes::copy_from_slice(&nth.to_le_bytes()),
+        is_first_execution: first,
+    }
 }
 
 #[test]
 fn a_repeated_request_gets_the_first_reply_and_executes_once() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let request = log.request(0, 1, 0);
-    assert_eq!(log.apply(0, &[request.clone(), request.clone()]), [reply(1, true), reply(1, false)]);
+    assert_eq!(log.apply(0, &[request.clone(), request.clone()]), [expected_reply(1, true), expected_reply(1, false)]);
     let session = log.sessions[0];
     let sequence = Sequence(1);
     let executed = NodeEvent::Executed { index: Index(2), position: 0, session, sequence };
     assert_eq!(log.events, [executed, NodeEvent::Repeated { session, sequence }]);
     let second = log.request(0, 2, 0);
-    assert_eq!(log.apply(0, &[second, request]), [reply(2, true), reply(1, false)]);
-    assert_eq!(log.executed(), 2);
+    assert_eq!(log.apply(0, &[second, request]), [expected_reply(2, true), expected_reply(1, false)]);
+    assert_eq!(log.executed_count(), 2);
 }
 
 #[test]
 fn replies_of_any_length_are_repeated_byte_for_byte() {
-    let mut log = Log::new(1);
-    for (sequence, hundreds) in [(1, 0), (2, 1), (3, 0), (4, 255)] {
-        let request = log.long_request(0, sequence, 0, hundreds);
+    let mut log = Harness::new(1);
+    for (sequence, padding_hundreds) in [(1, 0), (2, 1), (3, 0), (4, 255)] {
+        let request = log.long_request(0, sequence, 0, padding_hundreds);
         let results = log.apply(0, &[request.clone(), request.clone()]);
         let later_result = log.apply_one(request);
         let payload = |result: &CommandResult| match result {
             CommandResult::Reply { payload, .. } => payload.clone(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(payload(&results[0]).len(), 8 + usize::from(hundreds) * 100);
+        assert_eq!(payload(&results[0]).len(), 8 + usize::from(padding_hundreds) * 100);
         assert_eq!((payload(&results[0]), payload(&results[0])), (payload(&results[1]), payload(&later_result)));
     }
 }
 
 #[test]
 fn a_window_of_requests_executes_in_any_order_and_each_once() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let window = IN_FLIGHT_MAX as u64;
     // 5 is coprime to 64, so every sequence number comes up once, in a shuffled order.
     let order: Vec<u64> = (0..window).map(|step| step * 5 % window + 1).collect();
     for (nth, &sequence) in (1..).zip(&order) {
         let request = log.request(0, sequence, 0);
-        assert_eq!(log.apply_one(request), reply(nth, true));
+        assert_eq!(log.apply_one(request), expected_reply(nth, true));
     }
     for (nth, &sequence) in (1..).zip(&order) {
         let request = log.request(0, sequence, 0);
-        assert_eq!(log.apply_one(request), reply(nth, false));
+        assert_eq!(log.apply_one(request), expected_reply(nth, false));
     }
     let out_of_window = log.request(0, window + 1, 0);
     assert_eq!(log.apply_one(out_of_window), CommandResult::OutOfWindow);
     let after_ack = log.request(0, window + 1, 1);
-    assert_eq!(log.apply_one(after_ack), reply(window + 1, true));
-    assert_eq!(log.executed(), IN_FLIGHT_MAX + 1);
+    assert_eq!(log.apply_one(after_ack), expected_reply(window + 1, true));
+    assert_eq!(log.executed_count(), IN_FLIGHT_MAX + 1);
 }
 
 #[test]
 fn acked_sequence_is_stale_and_mark_never_decreases() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     for (sequence, acked, expected) in [
-        (1, 0, reply(1, true)),
+        (1, 0, expected_reply(1, true)),
         (0, 0, CommandResult::Stale),
-        (3, 1, reply(2, true)),
+        (3, 1, expected_reply(2, true)),
         (1, 0, CommandResult::Stale),
         // Acknowledging 2, which never arrived, abandons that request.
-        (4, 2, reply(3, true)),
+        (4, 2, expected_reply(3, true)),
         (2, 0, CommandResult::Stale),
-        (3, 0, reply(2, false)),
-        (66, 0, reply(4, true)),
+        (3, 0, expected_reply(2, false)),
+        (66, 0, expected_reply(4, true)),
         (67, 0, CommandResult::OutOfWindow),
         // Although the request is rejected, the mark moves to 5, and the cached replies up to 5 are dropped.
         (70, 5, CommandResult::OutOfWindow),
         (4, 0, CommandResult::Stale),
-        (69, 0, reply(5, true)),
+        (69, 0, expected_reply(5, true)),
     ] {
         let request = log.request(0, sequence, acked);
         assert_eq!(log.apply_one(request), expected, "sequence {sequence}, acked {acked}");
@@ -173,7 +182,7 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
 
 #[test]
 fn invalid_request_affects_only_its_session() {
-    let mut log = Log::new(2);
+    let mut log = Harness::new(2);
     let cached = log.request(1, 1, 0);
     log.apply_one(cached.clone());
     for (sequence, acked, expected) in [
@@ -181,25 +190,25 @@ fn invalid_request_affects_only_its_session() {
         (0, 0, CommandResult::Stale),
         (5, 5, CommandResult::Stale),
         (6, 9, CommandResult::Stale),
-        (10, 9, reply(2, true)),
-        (u64::MAX, u64::MAX - 1, reply(3, true)),
-        (u64::MAX, 0, reply(3, false)),
+        (10, 9, expected_reply(2, true)),
+        (u64::MAX, u64::MAX - 1, expected_reply(3, true)),
+        (u64::MAX, 0, expected_reply(3, false)),
         (u64::MAX, u64::MAX, CommandResult::Stale),
         (1, 0, CommandResult::Stale),
     ] {
         let request = log.request(0, sequence, acked);
         assert_eq!(log.apply_one(request), expected, "sequence {sequence}, acked {acked}");
     }
-    assert_eq!(log.apply_one(cached), reply(1, false));
+    assert_eq!(log.apply_one(cached), expected_reply(1, false));
     log.sessions.push(SessionId { index: Index(u64::MAX), position: u32::MAX });
     let unknown_session_request = log.request(2, 1, 0);
     assert_eq!(log.apply_one(unknown_session_request), CommandResult::Expired);
-    assert_eq!(log.executed(), 3);
+    assert_eq!(log.executed_count(), 3);
 }
 
 #[test]
 fn sessions_expire_by_log_time_alone() {
-    let mut log = Log::new(3);
+    let mut log = Harness::new(3);
     assert_eq!(log.machine.expiries().session, Some(Time(100)));
     let keep_alive = Command::KeepAlive { session: log.sessions[1] };
     let request = log.request(2, 1, 0);
@@ -217,7 +226,7 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.machine.expiries().session, Some(Time(150)));
     let renewed_request = log.request(1, 1, 0);
     let expired_request = log.request(0, 1, 0);
-    assert_eq!(log.apply(149, &[renewed_request, expired_request]), [reply(2, true), CommandResult::Expired]);
+    assert_eq!(log.apply(149, &[renewed_request, expired_request]), [expected_reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
     assert_eq!(log.events, [NodeEvent::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
@@ -229,7 +238,7 @@ fn sessions_expire_by_log_time_alone() {
 
 #[test]
 fn a_longer_session_ttl_applies_to_open_sessions() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let configuration = Configuration::new(Default::default()).unwrap();
     log.machine.configure(&configuration);
     log.apply(configuration.session_ttl().0 - 1, &[]);
@@ -245,15 +254,15 @@ fn timestamp(round: u64, base_index: u64, time: u64) -> Timestamp {
         time: Time(time),
         view: View { round, node: NodeId(1) },
         base_index: Index(base_index),
-        time_of_day: UnixTime::UNKNOWN,
-        has_stepped: false,
+        wall_clock_time: UnixTime::UNKNOWN,
+        has_clock_stepped: false,
     }
 }
 
 #[test]
 fn timestamp_of_concurrent_leader_does_not_age_sessions() {
     for (first_round, other_round) in [(2, 1), (1, 2)] {
-        let mut log = Log::new(0);
+        let mut log = Harness::new(0);
         assert!(matches!(
             log.apply_timestamped(timestamp(first_round, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
@@ -272,7 +281,7 @@ fn timestamp_of_concurrent_leader_does_not_age_sessions() {
 
 #[test]
 fn a_rejected_request_keeps_its_session_alive() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let stale = log.request(0, 0, 0);
     let out_of_window = log.request(0, 1000, 0);
     log.apply(60, &[stale]);
@@ -285,7 +294,7 @@ fn a_rejected_request_keeps_its_session_alive() {
 
 #[test]
 fn a_closed_session_is_gone_and_may_be_closed_again() {
-    let mut log = Log::new(2);
+    let mut log = Harness::new(2);
     let before_close = log.machine.clone();
     let close = Command::Close { session: log.sessions[1] };
     assert_eq!(log.apply(0, &[close.clone(), close]), [CommandResult::Done, CommandResult::Done]);
@@ -298,7 +307,7 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
 
 #[test]
 fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     log.apply_one(log.request(0, 1, 0));
     log.machine.origin = Origin::Waiting { highest: 1 };
     let before = log.machine.clone();
@@ -321,13 +330,13 @@ fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind()
 
 #[test]
 fn a_snapshot_part_without_a_known_tag_is_invalid() {
-    let mut log = Log::new(0);
+    let mut log = Harness::new(0);
     assert!(!log.machine.restore(&[]) && !log.machine.restore(&[0xff]));
 }
 
 #[test]
 fn full_session_table_rejects_registration_without_eviction() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let mut batch = BatchBuilder::default();
     (0..Limits::DEFAULT.sessions).for_each(|_| batch.push(&Command::Register));
     let results = log.apply_batch(&batch.finish(Timestamp::without_leader(Time(0))));
@@ -335,7 +344,7 @@ fn full_session_table_rejects_registration_without_eviction() {
     assert_eq!((results.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
     assert_eq!(CommandResult::Overloaded.rejection(), Some(Rejection::OVERLOADED));
     let request = log.request(0, 1, 0);
-    assert_eq!(log.apply_one(request), reply(1, true));
+    assert_eq!(log.apply_one(request), expected_reply(1, true));
     log.apply(100, &[]);
     log.register(100);
 }
@@ -369,7 +378,7 @@ fn reply_over_cache_limit_is_cached_as_a_summary() {
 
 #[test]
 fn the_replies_of_one_batch_are_bounded() {
-    let mut log = Log::new(60);
+    let mut log = Harness::new(60);
     let mut batch = BatchBuilder::default();
     for sequence in 1..=30 {
         (0..60).for_each(|session| batch.push(&log.long_request(session, sequence, 0, 255)));
@@ -377,18 +386,22 @@ fn the_replies_of_one_batch_are_bounded() {
     let batch = batch.finish(Timestamp::without_leader(Time(0)));
     let results = log.apply_batch(&batch);
     let admitted_count = Limits::DEFAULT.batch_reply_bytes / 25_508 + 1;
-    assert_eq!(log.executed(), admitted_count);
-    assert!(results[..admitted_count].iter().all(|result| matches!(result, CommandResult::Reply { first: true, .. })));
+    assert_eq!(log.executed_count(), admitted_count);
+    assert!(
+        results[..admitted_count]
+            .iter()
+            .all(|result| matches!(result, CommandResult::Reply { is_first_execution: true, .. }))
+    );
     assert!(results[admitted_count..].iter().all(|result| *result == CommandResult::Overloaded));
     // A rejected request was not executed, and may be retried.
     log.apply_batch(&batch);
-    assert_eq!(log.executed(), 2 * admitted_count);
+    assert_eq!(log.executed_count(), 2 * admitted_count);
 }
 
 #[test]
 #[should_panic(expected = "batch 1 comes after batch 1")]
 fn no_batch_is_applied_twice() {
-    let mut machine = Machine::new(Tape::default(), TTL);
+    let mut machine = Machine::new(RecordingService::default(), TTL);
     for _ in 0..2 {
         machine.apply(Index(1), &Batch::noop(), &mut vec![], &mut vec![]);
     }
@@ -427,8 +440,8 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
 fn same_batches_give_same_state_and_hash() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut machine = Machine::new(Tape::default(), TTL);
-        let mut other_machine = Machine::new(Tape::default(), TTL);
+        let mut machine = Machine::new(RecordingService::default(), TTL);
+        let mut other_machine = Machine::new(RecordingService::default(), TTL);
         let mut sessions = vec![];
         let mut clock = 0;
         let mut hashes = vec![];
@@ -460,24 +473,28 @@ fn same_batches_give_same_state_and_hash() {
 
 #[test]
 fn f19_lowest_sequence_number_is_not_treated_as_duplicate() {
-    let mut log = Log::new(2);
+    let mut log = Harness::new(2);
     for session in [0, 1] {
         let request = log.request(session, 1, 0);
-        assert_eq!(log.apply_one(request), reply(1 + session as u64, true), "the lowest sequence number executes");
+        assert_eq!(
+            log.apply_one(request),
+            expected_reply(1 + session as u64, true),
+            "the lowest sequence number executes"
+        );
     }
     // Zero is the acknowledged mark of a client that has received no reply. So a request with sequence number zero is
     // stale, and is not executed.
     let request = log.request(0, 0, 0);
     assert_eq!(log.apply_one(request), CommandResult::Stale);
     let request = log.request(0, 2, 0);
-    assert_eq!(log.apply_one(request), reply(3, true));
+    assert_eq!(log.apply_one(request), expected_reply(3, true));
 }
 
 #[test]
 fn f20_session_ids_are_unique_and_replies_are_not_shared() {
-    let mut log = Log::new(1);
+    let mut log = Harness::new(1);
     let first = log.request(0, 1, 0);
-    assert_eq!(log.apply_one(first), reply(1, true));
+    assert_eq!(log.apply_one(first), expected_reply(1, true));
     // More sessions are registered: one in a batch of its own, two in a shared batch, and one after all earlier
     // sessions have expired.
     log.register(0);
@@ -491,38 +508,42 @@ fn f20_session_ids_are_unique_and_replies_are_not_shared() {
     ids.dedup();
     assert_eq!(ids.len(), 5, "{:?}", log.sessions);
     let request = log.request(4, 1, 0);
-    assert_eq!(log.apply_one(request), reply(2, true), "a new session does not get another session's cached reply");
+    assert_eq!(
+        log.apply_one(request),
+        expected_reply(2, true),
+        "a new session does not get another session's cached reply"
+    );
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply_one(request), CommandResult::Expired);
 }
 
-fn offer(log: &mut Log) -> usize {
+fn add_offered_session(log: &mut Harness) -> usize {
     log.sessions.extend(SessionId::offered(Index(log.index), NodeId(1), crate::ids::Incarnation(1), 0));
     log.sessions.len() - 1
 }
 
 #[test]
 fn an_offered_session_is_opened_once_however_many_end_after_it() {
-    let mut log = Log::new(0);
+    let mut log = Harness::new(0);
     for nth in 1..=1100 {
-        let session = offer(&mut log);
+        let session = add_offered_session(&mut log);
         let request = log.request(session, 1, 0);
         let close = Command::Close { session: log.sessions[session] };
         assert_eq!(
             log.apply(0, &[request.clone(), request.clone(), close, request]),
-            [reply(nth, true), reply(nth, false), CommandResult::Done, CommandResult::Expired]
+            [expected_reply(nth, true), expected_reply(nth, false), CommandResult::Done, CommandResult::Expired]
         );
     }
-    let expiring = offer(&mut log);
-    assert_eq!(log.apply_one(log.request(expiring, 1, 0)), reply(1101, true));
+    let expiring = add_offered_session(&mut log);
+    assert_eq!(log.apply_one(log.request(expiring, 1, 0)), expected_reply(1101, true));
     let copies: Vec<Command> = (0..=expiring).map(|session| log.request(session, 1, 0)).collect();
     assert!(log.apply(TTL.0, &copies).iter().all(|result| *result == CommandResult::Expired));
 }
 
 #[test]
 fn an_id_from_the_future_opens_no_session() {
-    let mut log = Log::new(0);
-    let session = offer(&mut log);
+    let mut log = Harness::new(0);
+    let session = add_offered_session(&mut log);
     log.sessions[session].index = Index(1);
     assert_eq!(log.apply_one(log.request(session, 1, 0)), CommandResult::Expired);
 }

@@ -51,7 +51,7 @@ impl Head {
         let index = machine.applied();
         let log_time = machine.log_time();
         let timestamp_filter = machine.timestamp_filter();
-        let head = Self { index, log_time, timestamp_filter, configurations: history.parts() };
+        let head = Self { index, log_time, timestamp_filter, configurations: history.snapshot_parts() };
         postcard::to_allocvec(&head).expect("plain values encode")
     }
 
@@ -92,7 +92,7 @@ impl Snapshotter {
         let mut stream = Vec::new();
         push_part(&mut stream, |part| {
             part.extend_from_slice(&head);
-            Captured::Taken
+            Captured::Returned
         });
         Self { index, state_hash: machine.state_hash(), stream, has_ended: false }
     }
@@ -142,7 +142,7 @@ fn push_part(stream: &mut Vec<u8>, make: impl FnOnce(&mut Vec<u8>) -> Captured) 
     let start = stream.len();
     stream.extend_from_slice(&[0; 4]);
     let captured = make(stream);
-    if captured == Captured::Taken {
+    if captured == Captured::Returned {
         let length = u32::try_from(stream.len() - start - 4).expect("parts are below 4 GiB");
         stream[start..start + 4].copy_from_slice(&length.to_le_bytes());
     } else {

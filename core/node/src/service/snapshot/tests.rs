@@ -4,20 +4,20 @@ use super::*;
 use crate::{
     batch::Batch,
     ids::{DataDirectoryId, Epoch},
-    service::tape::Tape,
+    service::tape::RecordingService,
     time::Time,
 };
 use alloc::vec;
 
 struct Fixture {
-    machine: Machine<Tape>,
+    machine: Machine<RecordingService>,
     history: ConfigurationHistory,
 }
 
 impl Fixture {
     fn new() -> Self {
         let configuration = Configuration::new(ConfigurationSpec::default()).unwrap();
-        let machine = Machine::new(Tape::default(), configuration.session_ttl());
+        let machine = Machine::new(RecordingService::default(), configuration.session_ttl());
         Self { machine, history: ConfigurationHistory::new(configuration) }
     }
 
@@ -55,7 +55,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
         let restored = restorer.feed(&blocks[0]).and_then(|()| restorer.finish(index, state_hash));
         assert_eq!(restored.map(|(_, history)| history), Ok(fixture.history.clone()), "{epoch}");
     }
-    assert_eq!(fixture.history.parts().len(), 2);
+    assert_eq!(fixture.history.snapshot_parts().len(), 2);
     let blocks = fixture.snapshot();
     let other = Configuration::new(ConfigurationSpec { application: "counter".into(), ..Default::default() }).unwrap();
     assert_eq!(Restorer::begin(&fixture.machine, &other).feed(&blocks[0]), Err(SnapshotError), "a foreign snapshot");
@@ -64,7 +64,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
 #[test]
 fn snapshot_with_overflowing_counter_is_rejected() {
     let fixture = Fixture::new();
-    let configurations = fixture.history.parts();
+    let configurations = fixture.history.snapshot_parts();
     let restore = |head: Head, parts: &[Vec<u8>]| {
         let mut stream = vec![];
         for part in [postcard::to_allocvec(&head).unwrap()].iter().chain(parts) {

@@ -17,14 +17,16 @@ fn contender() -> Contender {
 /// A store in which the lease exists, and another client holds the lock `m`.
 fn held_lock() -> Harness {
     let mut harness = Harness::new();
-    harness.change(Operation::Grant { lease: LEASE, ttl: Nanos::secs(900) }).change(Operation::put(b"m/holder", b""));
+    harness
+        .apply_directly(Operation::Grant { lease: LEASE, ttl: Nanos::secs(900) })
+        .apply_directly(Operation::put(b"m/holder", b""));
     harness
 }
 
 #[test]
 fn creator_leaves_the_queue_even_if_it_has_become_first() {
     let mut harness = held_lock();
-    harness.start(contender()).respond_to_all(0).release(0).change(UNLOCK).respond_to_all(0);
+    harness.start(contender()).respond_to_all(0).release(0).apply_directly(UNLOCK).respond_to_all(0);
     assert!(harness.keys().is_empty());
 }
 
@@ -75,11 +77,11 @@ fn run_in_random_order(seed: u64) -> usize {
     while !pending.is_empty() {
         let mut random_below = |limit: usize| rng.next_u32() as usize % limit;
         match pending.swap_remove(random_below(pending.len())) {
-            Pending::Unlock => _ = harness.change(UNLOCK),
+            Pending::Unlock => _ = harness.apply_directly(UNLOCK),
             Pending::Request(call, request, payload) => {
                 let outcome = if random_below(8) == 0 {
                     pending.push(Pending::Request(call, request, payload));
-                    Outcome::Unknown { why: WhyUnknown::Deadline }
+                    Outcome::Unknown { reason: WhyUnknown::Deadline }
                 } else {
                     Outcome::Done { reply: harness.execute(&payload), revision: harness.store.revision() }
                 };

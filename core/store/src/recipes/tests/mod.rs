@@ -24,7 +24,7 @@ struct Harness {
     index: u64,
     now: Time,
     clients: Vec<Client>,
-    script: String,
+    transcript: String,
 }
 
 struct Client {
@@ -40,21 +40,21 @@ fn new_request(target: Option<Target>, seed: u64) -> LockRequest {
 
 impl Harness {
     fn new() -> Self {
-        Self { store: Store::default(), index: 0, now: Time::ZERO, clients: Vec::new(), script: String::new() }
+        Self { store: Store::default(), index: 0, now: Time::ZERO, clients: Vec::new(), transcript: String::new() }
     }
 
     /// Starts a recipe in a new client. Clients are named `a`, `b`, and so on.
     fn start(&mut self, recipe: impl Recipe + 'static) -> &mut Self {
         self.clients.push(Client { recipe: Box::new(recipe), requests: Vec::new(), watch: None });
-        self.input(self.clients.len() - 1, "starts", RecipeInput::Wake)
+        self.feed_input(self.clients.len() - 1, "starts", RecipeInput::Wake)
     }
 
-    fn input(&mut self, client: usize, label: &str, input: RecipeInput) -> &mut Self {
+    fn feed_input(&mut self, client: usize, label: &str, input: RecipeInput) -> &mut Self {
         let mut out = Vec::new();
         self.clients[client].recipe.step(self.now, input, &mut out);
-        self.script += &format!("> {} {label}\n", client_name(client));
+        self.transcript += &format!("> {} {label}\n", client_name(client));
         for output in out {
-            self.script += &format!("  {}\n", describe_output(&output));
+            self.transcript += &format!("  {}\n", describe_output(&output));
             let client = &mut self.clients[client];
             match output {
                 RecipeOutput::Submit { request, execution_mode, payload, .. } => {
@@ -68,7 +68,7 @@ impl Harness {
             }
         }
         let overdue = self.clients[client].recipe.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(overdue, None, "a deadline in the past would make the driver spin; script: {}", self.script);
+        assert_eq!(overdue, None, "a deadline in the past would make the driver spin; script: {}", self.transcript);
         self
     }
 
@@ -83,7 +83,7 @@ impl Harness {
     }
 
     /// Changes the store directly, as an unrelated client would.
-    fn change(&mut self, operation: Operation<'_>) -> &mut Self {
+    fn apply_directly(&mut self, operation: Operation<'_>) -> &mut Self {
         self.execute(&encode(&[operation]).unwrap());
         self
     }
@@ -100,7 +100,7 @@ impl Harness {
             }
         };
         let outcome = Outcome::Done { revision: self.store.revision(), reply };
-        self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
+        self.feed_input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
     }
 
     /// Executes the oldest pending request of a client, but loses the reply. The retry gets the summary of the reply,
@@ -111,7 +111,7 @@ impl Harness {
         let mut summary = Vec::new();
         self.store.write_reply_summary(&reply, &mut summary);
         let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(summary) };
-        self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
+        self.feed_input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
     }
 
     /// Executes the requests of a client and delivers their replies, until none is pending.
@@ -128,17 +128,17 @@ impl Harness {
         if executed {
             self.execute(&payload);
         }
-        let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
-        self.input(client, "gets no answer", RecipeInput::Outcome { request, outcome })
+        let outcome = Outcome::Unknown { reason: WhyUnknown::Deadline };
+        self.feed_input(client, "gets no answer", RecipeInput::Outcome { request, outcome })
     }
 
     /// The oldest pending request of a client fails without having been executed.
     fn fail_unexecuted(&mut self, client: usize, reason: WhyNotDone) -> &mut Self {
         let (request, ..) = self.clients[client].requests.remove(0);
-        self.input(
+        self.feed_input(
             client,
             "gets: not done",
-            RecipeInput::Outcome { request, outcome: Outcome::NotDone { why: reason } },
+            RecipeInput::Outcome { request, outcome: Outcome::NotDone { reason } },
         )
     }
 
@@ -147,35 +147,35 @@ impl Harness {
     }
 
     /// Delivers the new events of a client's watch.
-    fn events(&mut self, client: usize) -> &mut Self {
+    fn deliver_events(&mut self, client: usize) -> &mut Self {
         let (watch, payload, from) = self.clients[client].watch.as_mut().expect("a watch is open");
         let mut events = Vec::new();
         *from = self.store.events(payload, (*from).into(), usize::MAX, &mut events).revision;
         let watch = *watch;
         let count = List::<Event<'_>>::new(&events).items().count();
         let payload = Bytes::from(events);
-        self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
+        self.feed_input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
     }
 
     /// The cluster cancels the watch of a client.
     fn end_watch(&mut self, client: usize) -> &mut Self {
         let (watch, ..) = self.clients[client].watch.take().expect("a watch is open");
-        self.input(client, "loses its watch", RecipeInput::WatchEnded { watch })
+        self.feed_input(client, "loses its watch", RecipeInput::WatchEnded { watch })
     }
 
     fn release(&mut self, client: usize) -> &mut Self {
-        self.input(client, "releases", RecipeInput::Release)
+        self.feed_input(client, "releases", RecipeInput::Release)
     }
 
     fn proclaim(&mut self, client: usize, value: &'static str) -> &mut Self {
-        self.input(client, &format!("proclaims {value}"), RecipeInput::Proclaim { value: Bytes::from(value) })
+        self.feed_input(client, &format!("proclaims {value}"), RecipeInput::Proclaim { value: Bytes::from(value) })
     }
 
     /// Sets the clock to the next deadline of a client, and wakes that client.
-    fn wake(&mut self, client: usize) -> &mut Self {
+    fn advance_to_deadline(&mut self, client: usize) -> &mut Self {
         self.now = self.clients[client].recipe.deadline().expect("the recipe has a deadline");
         let label = format!("wakes at {}", self.now);
-        self.input(client, &label, RecipeInput::Wake)
+        self.feed_input(client, &label, RecipeInput::Wake)
     }
 
     fn keys(&self) -> Vec<String> {
@@ -183,13 +183,13 @@ impl Harness {
     }
 
     /// Clears the script recorded so far.
-    fn clear(&mut self) -> &mut Self {
-        self.script.clear();
+    fn clear_transcript(&mut self) -> &mut Self {
+        self.transcript.clear();
         self
     }
 
-    fn check(&mut self, expect: Expect) -> &mut Self {
-        expect.assert_eq(&core::mem::take(&mut self.script));
+    fn check_transcript(&mut self, expect: Expect) -> &mut Self {
+        expect.assert_eq(&core::mem::take(&mut self.transcript));
         self
     }
 }
@@ -227,7 +227,7 @@ fn escaped(bytes: &[u8]) -> String {
     format!("{}", bytes.escape_ascii())
 }
 
-fn token_suffix(holding: &Holding) -> String {
+fn token_suffix(holding: &LockOwnership) -> String {
     holding.fence.as_ref().map(|fence| format!(" with token {}", fence.token)).unwrap_or_default()
 }
 
@@ -262,7 +262,7 @@ fn describe_operation(operation: &Operation<'_>) -> String {
 #[test]
 fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).check_transcript(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -272,7 +272,7 @@ fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
           held until 8910ms with token 2
     "#]]);
     assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease id is in lower-case hex, as in etcd");
-    harness.release(0).respond_to_all(0).check(expect![[r#"
+    harness.release(0).respond_to_all(0).check_transcript(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -289,9 +289,9 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
     for seed in 1..=3 {
         harness.start(new_request(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
-    harness.clear();
+    harness.clear_transcript();
     // The second participant gives up. The third must not conclude that it is now first in the queue.
-    harness.release(1).respond_to_all(1).events(2).respond_to_all(2).check(expect![[r#"
+    harness.release(1).respond_to_all(1).deliver_events(2).respond_to_all(2).check_transcript(expect![[r#"
         > b releases
           Ended(Released)
           end the watch
@@ -305,7 +305,7 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
           watch lock/3384a675465206d8 from 6
           Waiting { predecessor: b"lock/3384a675465206d8" }
     "#]]);
-    harness.release(0).respond_to_all(0).events(2).respond_to_all(2).check(expect![[r#"
+    harness.release(0).respond_to_all(0).deliver_events(2).respond_to_all(2).check_transcript(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -324,8 +324,16 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
 #[test]
 fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).respond_to_all(0).clear();
-    harness.wake(0).respond(0).wake(0).wake(0).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(None, 1)).respond_to_all(0).clear_transcript();
+    harness
+        .advance_to_deadline(0)
+        .respond(0)
+        .advance_to_deadline(0)
+        .advance_to_deadline(0)
+        .lose_response(0, false)
+        .advance_to_deadline(0)
+        .respond_to_all(0)
+        .check_transcript(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
         > a gets an answer
@@ -336,7 +344,7 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
           unconfirmed until 11910ms
           Write until 14s: refresh
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 11910ms
           Ended(Lost)
           Write until 20910ms: revoke
@@ -349,8 +357,15 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_response_and_is_lost_at_expiry() {
 #[test]
 fn slow_refresh_counts_from_its_own_send_time() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).respond_to_all(0).clear();
-    harness.wake(0).wake(0).respond(0).wake(0).respond(0).respond(0).check(expect![[r#"
+    harness.start(new_request(None, 1)).respond_to_all(0).clear_transcript();
+    harness
+        .advance_to_deadline(0)
+        .advance_to_deadline(0)
+        .respond(0)
+        .advance_to_deadline(0)
+        .respond(0)
+        .respond(0)
+        .check_transcript(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
         > a wakes at 6s
@@ -370,9 +385,14 @@ fn slow_refresh_counts_from_its_own_send_time() {
 #[test]
 fn overtaken_refresh_does_not_shorten_the_lease() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).respond_to_all(0).wake(0).wake(0).clear();
+    harness
+        .start(new_request(None, 1))
+        .respond_to_all(0)
+        .advance_to_deadline(0)
+        .advance_to_deadline(0)
+        .clear_transcript();
     harness.clients[0].requests.reverse();
-    harness.respond_to_all(0).wake(0).check(expect![[r#"
+    harness.respond_to_all(0).advance_to_deadline(0).check_transcript(expect![[r#"
         > a gets an answer
           held until 14910ms
         > a gets an answer
@@ -384,32 +404,48 @@ fn overtaken_refresh_does_not_shorten_the_lease() {
 #[test]
 fn timeout_of_a_refresh_is_reported_after_two_later_ones_were_sent() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).lose_response(0, true).wake(0).wake(0).wake(0).clear();
-    harness.lose_response(0, false).check(expect![[r#"
+    harness
+        .start(new_request(None, 1))
+        .lose_response(0, true)
+        .advance_to_deadline(0)
+        .advance_to_deadline(0)
+        .advance_to_deadline(0)
+        .clear_transcript();
+    harness.lose_response(0, false).check_transcript(expect![[r#"
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
     "#]]);
 }
 
 #[test]
 fn refresh_resolves_unknown_outcome_of_grant() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[r#"
+    harness
+        .start(new_request(None, 1))
+        .lose_response(0, true)
+        .advance_to_deadline(0)
+        .respond_to_all(0)
+        .check_transcript(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: refresh
         > a gets an answer
           held until 8930ms
     "#]]);
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).lose_response(0, false).wake(0).respond_to_all(0).check(expect![[r#"
+    harness
+        .start(new_request(None, 1))
+        .lose_response(0, false)
+        .advance_to_deadline(0)
+        .respond_to_all(0)
+        .check_transcript(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: refresh
         > a gets an answer
@@ -420,20 +456,24 @@ fn refresh_resolves_unknown_outcome_of_grant() {
     // If a lock request is released while its grant is pending, it waits for the grant's outcome before it revokes the
     // lease. Otherwise the grant might be executed after the revocation.
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).release(0).lose_response(0, true).wake(0).respond_to_all(0).check(expect![[
-        r#"
+    harness
+        .start(new_request(None, 1))
+        .release(0)
+        .lose_response(0, true)
+        .advance_to_deadline(0)
+        .respond_to_all(0)
+        .check_transcript(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a releases
           Ended(Released)
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: revoke
         > a gets an answer
           finished
-    "#
-    ]]);
+    "#]]);
     assert_eq!(harness.store.next_expiry(), None);
 }
 
@@ -441,11 +481,11 @@ fn refresh_resolves_unknown_outcome_of_grant() {
 fn key_without_lease_is_reported_as_error() {
     let mut harness = Harness::new();
     harness
-        .change(Operation::put(b"lock/forgotten", b""))
+        .apply_directly(Operation::put(b"lock/forgotten", b""))
         .start(new_request(Some(Target::lock("lock")), 1))
         .respond_to_all(0);
     assert_eq!(harness.keys(), ["lock/forgotten"]);
-    harness.check(expect![[r#"
+    harness.check_transcript(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -461,9 +501,10 @@ fn key_without_lease_is_reported_as_error() {
 #[test]
 fn holder_loses_lock_when_its_key_is_deleted() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0).clear_transcript();
     let key = harness.store.iter().next().unwrap().key.to_vec();
-    harness.change(Operation::delete(&key)).events(0).respond_to_all(0).check(expect![[r#"
+    harness.apply_directly(Operation::delete(&key)).deliver_events(0).respond_to_all(0).check_transcript(expect![[
+        r#"
         > a gets 1 events
           Read(Leader) until 5s: read 2 of lock/..lock0
         > a gets an answer
@@ -472,7 +513,8 @@ fn holder_loses_lock_when_its_key_is_deleted() {
           Write until 5s: revoke
         > a gets an answer
           finished
-    "#]]);
+    "#
+    ]]);
 }
 
 #[test]
@@ -482,8 +524,8 @@ fn waiter_requeues_after_lease_expiry() {
         harness.start(new_request(Some(Target::lock("lock")), seed)).respond_to_all(seed as usize - 1);
     }
     let lease = harness.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
-    harness.change(Operation::Revoke { lease }).clear();
-    harness.wake(1).respond_to_all(1).check(expect![[r#"
+    harness.apply_directly(Operation::Revoke { lease }).clear_transcript();
+    harness.advance_to_deadline(1).respond_to_all(1).check_transcript(expect![[r#"
         > b wakes at 3s
           Write until 8s: refresh
         > b gets an answer
@@ -505,8 +547,8 @@ fn wait_times_out_and_leaves_no_key() {
         ttl: TTL,
         acquire_deadline: Time::ZERO + Nanos::secs(2),
     };
-    harness.start(LockRequest::new(options, 2)).respond_to_all(1).clear();
-    harness.wake(1).respond_to_all(1).check(expect![[r#"
+    harness.start(LockRequest::new(options, 2)).respond_to_all(1).clear_transcript();
+    harness.advance_to_deadline(1).respond_to_all(1).check_transcript(expect![[r#"
         > b wakes at 2s
           Ended(TimedOut)
           end the watch
@@ -523,11 +565,11 @@ fn semaphore_admits_one_holder_per_permit() {
     for seed in 1..=4 {
         harness.start(new_request(Some(Target::semaphore("pool", 2)), seed)).respond_to_all(seed as usize - 1);
     }
-    harness.clear().release(0).respond_to_all(0);
+    harness.clear_transcript().release(0).respond_to_all(0);
     for client in [2, 3] {
-        harness.events(client).respond_to_all(client);
+        harness.deliver_events(client).respond_to_all(client);
     }
-    harness.check(expect![[r#"
+    harness.check_transcript(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -553,13 +595,16 @@ fn lock_request_fails_if_holder_has_a_different_permit_count() {
                 .start(new_request(Some(Target::semaphore("pool", holder_permits)), seed))
                 .respond_to_all(seed as usize);
         }
-        harness.clear().start(new_request(Some(Target::semaphore("pool", newcomer_permits)), 3)).respond_to_all(3);
+        harness
+            .clear_transcript()
+            .start(new_request(Some(Target::semaphore("pool", newcomer_permits)), 3))
+            .respond_to_all(3);
         assert!(
-            harness.script.contains(&format!("the number of permits is {holder_permits} for the holder")),
+            harness.transcript.contains(&format!("the number of permits is {holder_permits} for the holder")),
             "{}",
-            harness.script
+            harness.transcript
         );
-        assert!(!harness.script.contains("held until"), "{}", harness.script);
+        assert!(!harness.transcript.contains("held until"), "{}", harness.transcript);
         assert_eq!(harness.keys().len(), 3);
     }
 }
@@ -569,19 +614,30 @@ fn lock_request_waits_for_conflicting_predecessor_to_leave() {
     let mut harness = Harness::new();
     harness.start(new_request(Some(Target::semaphore("pool", 3)), 1)).respond_to_all(0);
     harness.start(new_request(Some(Target::lock("pool")), 2)).respond(1).respond(1);
-    harness.clear().start(new_request(Some(Target::semaphore("pool", 3)), 3)).respond_to_all(2);
-    assert!(harness.script.contains("Waiting") && !harness.script.contains("held until"), "{}", harness.script);
-    harness.respond_to_all(1).clear().events(2).respond_to_all(2);
-    assert!(harness.script.contains("held until"), "{}", harness.script);
+    harness.clear_transcript().start(new_request(Some(Target::semaphore("pool", 3)), 3)).respond_to_all(2);
+    assert!(
+        harness.transcript.contains("Waiting") && !harness.transcript.contains("held until"),
+        "{}",
+        harness.transcript
+    );
+    harness.respond_to_all(1).clear_transcript().deliver_events(2).respond_to_all(2);
+    assert!(harness.transcript.contains("held until"), "{}", harness.transcript);
 }
 
 #[test]
 fn an_observer_reports_leaders_and_their_values() {
     let mut harness = Harness::new();
     harness.start(Observer::new(b"election")).respond_to_all(0);
-    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear();
-    harness.events(0).respond_to_all(0).release(1).respond_to_all(1).events(0).respond_to_all(0).release(0).check(
-        expect![[r#"
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(1).clear_transcript();
+    harness
+        .deliver_events(0)
+        .respond_to_all(0)
+        .release(1)
+        .respond_to_all(1)
+        .deliver_events(0)
+        .respond_to_all(0)
+        .release(0)
+        .check_transcript(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 1 of election/..election0
         > a gets an answer
@@ -604,31 +660,30 @@ fn an_observer_reports_leaders_and_their_values() {
           Ended(Released)
           end the watch
           finished
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn delayed_retry_does_not_restore_old_leader_value() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear_transcript();
     harness.proclaim(0, "two");
     let delayed_request = harness.clients[0].requests[0].2.clone();
     harness
         .lose_response(0, false)
-        .wake(0)
+        .advance_to_deadline(0)
         .respond_to_all(0)
         .proclaim(0, "three")
         .lose_response(0, true)
-        .wake(0)
+        .advance_to_deadline(0)
         .respond_to_all(0);
     harness.execute(&delayed_request);
     assert_eq!(harness.store.iter().next().unwrap().value, b"three");
-    harness.check(expect![[r#"
+    harness.check_transcript(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets an answer
@@ -636,7 +691,7 @@ fn delayed_retry_does_not_restore_old_leader_value() {
         > a proclaims three
           Write until 5020ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets no answer
-          Retrying { why: "it was sent, but no answer came in time" }
+          Retrying { reason: "it was sent, but no answer came in time" }
         > a wakes at 40ms
           Write until 5040ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets an answer
@@ -647,12 +702,12 @@ fn delayed_retry_does_not_restore_old_leader_value() {
 #[test]
 fn leader_keeps_previous_value_when_proclaim_is_rejected() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
-    harness.proclaim(0, "two").reject(0).proclaim(0, "three").respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear_transcript();
+    harness.proclaim(0, "two").reject(0).proclaim(0, "three").respond_to_all(0).check_transcript(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets: not done
-          NotProclaimed { why: Full { limit: 1000 } }
+          NotProclaimed { reason: Full { limit: 1000 } }
         > a proclaims three
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets an answer
@@ -665,14 +720,14 @@ fn leader_keeps_previous_value_when_proclaim_is_rejected() {
 fn rejected_value_is_not_written_by_delayed_attempt() {
     for is_executed in [false, true] {
         let mut harness = Harness::new();
-        harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+        harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear_transcript();
         harness.proclaim(0, "two");
         let delayed_request = harness.clients[0].requests[0].2.clone();
-        harness.lose_response(0, is_executed).wake(0).reject(0).check(expect![[r#"
+        harness.lose_response(0, is_executed).advance_to_deadline(0).reject(0).check_transcript(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer
-              Retrying { why: "it was sent, but no answer came in time" }
+              Retrying { reason: "it was sent, but no answer came in time" }
             > a wakes at 20ms
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets: not done
@@ -683,15 +738,15 @@ fn rejected_value_is_not_written_by_delayed_attempt() {
         let value = harness.store.iter().next().unwrap().value;
         if is_executed {
             assert_eq!(value, b"two");
-            harness.check(expect![[r#"
+            harness.check_transcript(expect![[r#"
                 > a gets an answer
                   Proclaimed { revision: 3 }
             "#]]);
         } else {
             assert_eq!(value, b"one");
-            harness.check(expect![[r#"
+            harness.check_transcript(expect![[r#"
                 > a gets an answer
-                  NotProclaimed { why: Full { limit: 1000 } }
+                  NotProclaimed { reason: Full { limit: 1000 } }
             "#]]);
         }
     }
@@ -700,10 +755,10 @@ fn rejected_value_is_not_written_by_delayed_attempt() {
 #[test]
 fn request_is_retried_after_reply_summary_without_results() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::lock("lock")), 1)).respond(0).clear();
-    harness.respond_with_summary(0).wake(0).respond_to_all(0).check(expect![[r#"
+    harness.start(new_request(Some(Target::lock("lock")), 1)).respond(0).clear_transcript();
+    harness.respond_with_summary(0).advance_to_deadline(0).respond_to_all(0).check_transcript(expect![[r#"
         > a gets a brief answer
-          Retrying { why: "done; the results were too long to cache for a retry" }
+          Retrying { reason: "done; the results were too long to cache for a retry" }
         > a wakes at 20ms
           Write until 5020ms: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
         > a gets an answer
@@ -718,16 +773,18 @@ fn request_is_retried_after_reply_summary_without_results() {
 fn a_lock_survives_an_outage_in_which_only_another_cluster_responds() {
     let mut harness = Harness::new();
     harness.start(new_request(Some(Target::lock("lock")), 1)).respond_to_all(0);
-    harness.start(new_request(Some(Target::lock("lock")), 2)).respond_to_all(1).clear();
+    harness.start(new_request(Some(Target::lock("lock")), 2)).respond_to_all(1).clear_transcript();
     for client in [0, 1] {
-        harness.wake(client).fail_unexecuted(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
-        harness.wake(client).respond_to_all(client);
+        harness
+            .advance_to_deadline(client)
+            .fail_unexecuted(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
+        harness.advance_to_deadline(client).respond_to_all(client);
     }
-    harness.check(expect![[r#"
+    harness.check_transcript(expect![[r#"
         > a wakes at 3s
           Write until 8s: refresh
         > a gets: not done
-          Retrying { why: "e3 belongs to cluster 7" }
+          Retrying { reason: "e3 belongs to cluster 7" }
         > a wakes at 3020ms
           Write until 8020ms: refresh
         > a gets an answer
@@ -735,7 +792,7 @@ fn a_lock_survives_an_outage_in_which_only_another_cluster_responds() {
         > b wakes at 3s
           Write until 8s: refresh
         > b gets: not done
-          Retrying { why: "e3 belongs to cluster 7" }
+          Retrying { reason: "e3 belongs to cluster 7" }
         > b wakes at 3020ms
           Write until 8020ms: refresh
         > b gets an answer
@@ -753,9 +810,9 @@ fn zero_ttl_leaves_time_for_the_grant() {
 #[test]
 fn a_late_reply_does_not_revive_a_lease_and_the_request_finishes_once() {
     let mut harness = Harness::new();
-    harness.start(new_request(None, 1)).respond_to_all(0).wake(0).clear();
+    harness.start(new_request(None, 1)).respond_to_all(0).advance_to_deadline(0).clear_transcript();
     harness.now = Time::ZERO + Nanos::millis(8910);
-    harness.respond_to_all(0).release(0).check(expect![[r#"
+    harness.respond_to_all(0).release(0).check_transcript(expect![[r#"
         > a gets an answer
           Ended(Lost)
           Write until 13910ms: revoke
@@ -773,12 +830,14 @@ fn a_recipe_reads_again_when_its_current_watch_ends() {
         .respond_to_all(0)
         .start(Observer::new(b"lock"))
         .respond_to_all(1)
-        .clear();
+        .clear_transcript();
     for client in [0, 1] {
         harness.end_watch(client).respond_to_all(client);
-        harness.input(client, "loses its old watch", RecipeInput::WatchEnded { watch: WatchId(1) }).end_watch(client);
+        harness
+            .feed_input(client, "loses its old watch", RecipeInput::WatchEnded { watch: WatchId(1) })
+            .end_watch(client);
     }
-    harness.check(expect![[r#"
+    harness.check_transcript(expect![[r#"
         > a loses its watch
           Read(Leader) until 5s: read 2 of lock/..lock0
         > a gets an answer
@@ -799,22 +858,26 @@ fn a_recipe_reads_again_when_its_current_watch_ends() {
 #[test]
 fn a_leader_whose_key_was_recreated_has_lost() {
     let mut harness = Harness::new();
-    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear();
+    harness.start(new_request(Some(Target::election("election", "one")), 1)).respond_to_all(0).clear_transcript();
     let key = harness.keys().remove(0).into_bytes();
-    harness.change(Operation::delete(&key)).change(Operation::put(&key, b"other")).proclaim(0, "two").respond(0);
-    assert!(harness.script.contains("Ended(Lost)"), "{}", harness.script);
+    harness
+        .apply_directly(Operation::delete(&key))
+        .apply_directly(Operation::put(&key, b"other"))
+        .proclaim(0, "two")
+        .respond(0);
+    assert!(harness.transcript.contains("Ended(Lost)"), "{}", harness.transcript);
 }
 
 #[test]
 fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
     let mut harness = Harness::new();
     let lease = LeaseId(7);
-    harness.change(Operation::Grant { lease, ttl: TTL });
+    harness.apply_directly(Operation::Grant { lease, ttl: TTL });
     for number in 0..=4 * PERMITS_MAX {
-        harness.change(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
+        harness.apply_directly(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
     }
     harness.start(new_request(Some(Target::lock("pool")), 1)).respond(0).respond(0).respond(0);
-    assert!(harness.script.contains("the number of permits is 2"), "{}", harness.script);
+    assert!(harness.transcript.contains("the number of permits is 2"), "{}", harness.transcript);
 }
 
 #[test]
@@ -823,14 +886,16 @@ fn a_reply_with_another_number_of_results_fails_the_recipe() {
     harness.start(Observer::new(b"election"));
     let payload = &mut harness.clients[0].requests[0].2;
     *payload = payload.repeat(2).into();
-    assert!(harness.respond(0).script.contains("Failed(\"unexpected answer"), "{}", harness.script);
+    assert!(harness.respond(0).transcript.contains("Failed(\"unexpected answer"), "{}", harness.transcript);
 }
 
 #[test]
 fn a_contender_wins_once_its_key_is_first_in_the_queue_and_has_the_new_value() {
     let mut harness = Harness::new();
     let lease = LeaseId(7);
-    harness.change(Operation::Grant { lease, ttl: TTL }).change(Operation::put_with_lease(b"e/7", b"old", lease));
+    harness
+        .apply_directly(Operation::Grant { lease, ttl: TTL })
+        .apply_directly(Operation::put_with_lease(b"e/7", b"old", lease));
     let mut contender = Contender::new("e".into(), "new".into(), lease);
     let mut out = Vec::new();
     contender.step(harness.now, RecipeInput::Wake, &mut out);

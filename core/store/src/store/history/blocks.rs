@@ -21,7 +21,7 @@ pub(super) type Blocks = BTreeMap<(u64, u32), Block>;
 #[derive(Clone, Debug)]
 pub(super) enum Block {
     Unsorted {
-        passes: u32,
+        scan_count: u32,
     },
     /// The offsets of the writes and those of the deletions, each in the order of their keys.
     Sorted([Box<[u16]>; 2]),
@@ -75,7 +75,7 @@ impl<'w> Candidates<'w> {
 impl Change {
     /// The work of comparing the key with another one.
     pub fn comparing_work(&self) -> Work {
-        work::SKIP + work::comparing(self.key.as_slice().len())
+        work::SKIP + work::cost_of_comparing(self.key.as_slice().len())
     }
 }
 
@@ -83,8 +83,8 @@ impl History {
     /// Counts a scan of a block, and sorts the block if that has become worthwhile. A sort costs about `level` scans.
     fn record_block_scan(&mut self, start: u64, level: u32, work_max: Work, meter: &Meter) {
         meter.charge(work::VISIT);
-        match self.blocks.entry((start, level)).or_insert(Block::Unsorted { passes: 0 }) {
-            Block::Unsorted { passes } if *passes < level => *passes += 1,
+        match self.blocks.entry((start, level)).or_insert(Block::Unsorted { scan_count: 0 }) {
+            Block::Unsorted { scan_count } if *scan_count < level => *scan_count += 1,
             Block::Unsorted { .. } => {
                 let block = self.sort_block(start, level, work_max, meter);
                 self.blocks.insert((start, level), block);

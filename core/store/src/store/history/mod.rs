@@ -13,7 +13,7 @@ mod blocks;
 
 pub(super) use blocks::Candidates;
 
-use super::{Entry, deletions::Deletions, key::Key, scrub::Summed, timestamps::PackedTimestamp};
+use super::{Entry, deletions::DeletionTree, key::Key, scrub::HashSummed, timestamps::PackedTimestamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
@@ -23,7 +23,7 @@ use core::ops::Range;
 use iosdb_core::{
     Revision,
     audit::{self, AuditResult},
-    service::{Captured, ChangeKind, Scrubbed, hash_words},
+    service::{Captured, ChangeKind, ScrubResult, hash_words},
     work::{self, Work},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -48,7 +48,7 @@ impl Position {
     pub const NONE: Position = Position(u64::MAX);
 
     /// The position `distance` changes earlier. A distance of 0 encodes a missing link, and yields `None`.
-    fn back(self, distance: u32) -> Option<Self> {
+    fn earlier_by(self, distance: u32) -> Option<Self> {
         if distance == 0 { None } else { self.0.checked_sub(u64::from(distance)).map(Position) }
     }
 }
@@ -109,7 +109,7 @@ impl Change {
 
 /// The distances from a change to other changes of the same key; 0 means that there is no such change.
 #[derive(Clone, Copy, Debug, Default)]
-struct Links {
+struct KeyLinks {
     next: u32,
     previous: u32,
     /// Distance to the change of this key that is `skip_count` changes older. Two adjacent skips of equal count are
@@ -124,7 +124,7 @@ struct Links {
 struct Chunk {
     /// `None` marks a freed change.
     changes: Vec<Option<Change>>,
-    links: Vec<Links>,
+    links: Vec<KeyLinks>,
     /// The sums of the weights and of the hashes of all changes that were added. With them, a compaction can account
     /// for the whole chunk without visiting each change.
     bytes: u64,
@@ -146,7 +146,7 @@ pub(super) struct History {
     first: u64,
     end: u64,
     compacted: Revision,
-    deleted_keys: Deletions,
+    deleted_keys: DeletionTree,
     /// The index for watches. Watches read only between requests, so a rollback never removes a change that is in a
     /// block.
     blocks: Blocks,
@@ -158,10 +158,10 @@ pub(super) struct History {
     unwritten_sum: u64,
     /// The positions that the scrub in progress has yet to visit, and the sum of their hashes. The sum is unknown once
     /// a compaction has overtaken the scrub.
-    unchecked: Option<(Range<u64>, Option<u64>)>,
+    unscrubbed: Option<(Range<u64>, Option<u64>)>,
     /// The changes at the start of `unwritten` that were compacted and freed after the snapshot began. They are moved
     /// here from their chunks, so that a slow snapshot does not keep later changes from being freed.
-    saved: VecDeque<Change>,
+    saved_for_snapshot: VecDeque<Change>,
     /// Changes before this position have been freed.
     freed_until: u64,
     /// All changes from this revision on are in memory. This revision is never above `compacted`.
@@ -205,14 +205,14 @@ impl History {
             first,
             end: first,
             compacted,
-            deleted_keys: Deletions::default(),
+            deleted_keys: DeletionTree::default(),
             blocks: Blocks::new(),
             bytes: 0,
             fingerprint: 0,
             unwritten: 0..0,
             unwritten_sum: 0,
-            unchecked: None,
-            saved: VecDeque::new(),
+            unscrubbed: None,
+            saved_for_snapshot: VecDeque::new(),
             freed_until: first,
             oldest_in_memory: compacted,
             compacted_bytes: 0,
@@ -295,11 +295,11 @@ impl History {
     }
 
     /// The links of a change in memory.
-    fn links(&self, Position(position): Position) -> &Links {
+    fn links(&self, Position(position): Position) -> &KeyLinks {
         &self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
-    fn links_mut(&mut self, Position(position): Position) -> &mut Links {
+    fn links_mut(&mut self, Position(position): Position) -> &mut KeyLinks {
         &mut self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
@@ -311,9 +311,9 @@ impl History {
     }
 
     /// The links of the change that `position` skips to, if that change is in memory.
-    fn links_after_skip(&self, position: Position) -> Option<&Links> {
+    fn links_after_skip(&self, position: Position) -> Option<&KeyLinks> {
         position
-            .back(self.links(position).skip)
+            .earlier_by(self.links(position).skip)
             .filter(|target| target.0 >= self.freed_until)
             .map(|target| self.links(target))
     }
@@ -340,7 +340,7 @@ impl History {
     /// The position of the previous change of the same key. `None` if there is none, or if the change at `position` is
     /// not retained.
     pub fn previous(&self, position: Position) -> Option<Position> {
-        self.get(position).and_then(|_| position.back(self.links(position).previous))
+        self.get(position).and_then(|_| position.earlier_by(self.links(position).previous))
     }
 
     /// The first retained change of a key at `from` or later. `latest` is the key's latest change.
@@ -379,7 +379,7 @@ impl History {
             let links = Vec::with_capacity(length);
             let mut chunk = Chunk { changes, links, bytes: 0, fingerprint: 0 };
             chunk.changes.resize(skipped, None);
-            chunk.links.resize(skipped, Links::default());
+            chunk.links.resize(skipped, KeyLinks::default());
             self.chunks.push_back(chunk);
         }
         let chunk = self.chunks.back_mut().expect("the chunk of this position exists");
@@ -400,18 +400,18 @@ impl History {
     }
 
     /// Links a key's previous change to the change about to be added, and returns the new change's links.
-    fn link(&mut self, previous: Position) -> Links {
+    fn link(&mut self, previous: Position) -> KeyLinks {
         if !(self.freed_until..self.end).contains(&previous.0) {
-            return Links::default();
+            return KeyLinks::default();
         }
         let distance = (self.end - previous.0) as u32;
         let earlier = self.links_mut(previous);
         earlier.next = distance;
-        let Links { skip, skip_count, .. } = *earlier;
+        let KeyLinks { skip, skip_count, .. } = *earlier;
         let equal_skip = self.links_after_skip(previous).filter(|further| further.skip_count == skip_count);
         let joined_distance = equal_skip.and_then(|further| distance.checked_add(skip)?.checked_add(further.skip));
         let (skip, skip_count) = joined_distance.map_or((distance, 1), |skip| (skip, 2 * skip_count + 1));
-        Links { next: 0, previous: distance, skip, skip_count }
+        KeyLinks { next: 0, previous: distance, skip, skip_count }
     }
 
     /// Removes the latest change.
@@ -432,7 +432,8 @@ impl History {
         if change.is_deletion {
             self.deleted_keys.remove(&change.key);
         }
-        if let Some(previous) = self.end().back(links.previous).filter(|previous| previous.0 >= self.freed_until) {
+        if let Some(previous) = self.end().earlier_by(links.previous).filter(|previous| previous.0 >= self.freed_until)
+        {
             self.links_mut(previous).next = 0;
             if change.before.is_none() {
                 self.deleted_keys.insert(change.key.clone(), previous);
@@ -459,9 +460,9 @@ impl History {
         let mut position = latest;
         let mut change = excluded_at(latest)?;
         loop {
-            let Links { previous, skip, .. } = *self.links(position);
+            let KeyLinks { previous, skip, .. } = *self.links(position);
             let step_back =
-                |distance| position.back(distance).and_then(|earlier| Some((earlier, excluded_at(earlier)?)));
+                |distance| position.earlier_by(distance).and_then(|earlier| Some((earlier, excluded_at(earlier)?)));
             match step_back(skip).or_else(|| step_back(previous)) {
                 Some(earlier) => (position, change) = earlier,
                 None => return Some((position, change)),
@@ -504,7 +505,7 @@ impl History {
         audit::compare("deleted keys", self.deleted_keys(&Key::new(b""), Position(0)).collect(), deleted)?;
         audit::require(has_snapshot || self.unwritten.is_empty(), "changes are kept for a snapshot that has ended")?;
         let freed = self.freed_until.min(self.unwritten.end).saturating_sub(self.unwritten.start);
-        audit::compare("changes saved for a snapshot", self.saved.len() as u64, freed)?;
+        audit::compare("changes saved for a snapshot", self.saved_for_snapshot.len() as u64, freed)?;
         let are_blocks_freed = self.blocks.keys().all(|(start, _)| start / CHUNK_SIZE >= self.first_chunk);
         audit::require(are_blocks_freed, "a block of the index has outlived its changes")?;
         audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
@@ -576,7 +577,7 @@ impl History {
             self.compacted_bytes -= change.weight();
             self.oldest_in_memory = change.revision.next();
             if self.unwritten.contains(&self.freed_until) {
-                self.saved.push_back(change);
+                self.saved_for_snapshot.push_back(change);
             }
             self.freed_until += 1;
             if self.freed_until.is_multiple_of(CHUNK_SIZE) {
@@ -591,43 +592,43 @@ impl History {
 
     pub fn snapshot_begin(&mut self) {
         self.unwritten = self.first..self.end;
-        self.saved = VecDeque::new();
+        self.saved_for_snapshot = VecDeque::new();
         self.unwritten_sum = self.fingerprint;
     }
 
     /// Passes the next change of the snapshot to `take`.
     pub fn snapshot_next(&mut self, take: impl FnOnce(&Change)) -> Captured {
         let Some(position) = self.unwritten.next() else { return Captured::End };
-        let saved = self.saved.pop_front();
+        let saved = self.saved_for_snapshot.pop_front();
         let change = saved.as_ref().or(self.in_memory(Position(position))).expect("a freed change is saved");
         take(change);
         self.unwritten_sum = self.unwritten_sum.wrapping_sub(change.hash(position));
-        Captured::Taken
+        Captured::Returned
     }
 
     pub fn snapshot_end(&mut self) {
         self.unwritten = 0..0;
-        self.saved = VecDeque::new();
+        self.saved_for_snapshot = VecDeque::new();
     }
 }
 
-impl Summed for History {
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+impl HashSummed for History {
+    fn scrub(&mut self, budget: &mut Work) -> ScrubResult {
         let (Range { start, end }, sum) =
-            self.unchecked.take().unwrap_or((self.first..self.end, Some(self.fingerprint)));
+            self.unscrubbed.take().unwrap_or((self.first..self.end, Some(self.fingerprint)));
         let mut sum = sum.filter(|_| start >= self.first);
         for position in start.max(self.first)..end {
             if *budget == 0 {
-                self.unchecked = Some((position..end, sum));
-                return Scrubbed::Unfinished;
+                self.unscrubbed = Some((position..end, sum));
+                return ScrubResult::Unfinished;
             }
             let Some(change) = self.get(Position(position)).filter(|change| change.has_intact_entry()) else {
-                return Scrubbed::Corrupt;
+                return ScrubResult::Corrupt;
             };
             sum = sum.map(|sum| sum.wrapping_sub(change.hash(position)));
-            *budget = budget.saturating_sub(work::VISIT + work::comparing(change.weight() as usize));
+            *budget = budget.saturating_sub(work::VISIT + work::cost_of_comparing(change.weight() as usize));
         }
-        if sum.is_none_or(|sum| sum == 0) { Scrubbed::Intact } else { Scrubbed::Corrupt }
+        if sum.is_none_or(|sum| sum == 0) { ScrubResult::Intact } else { ScrubResult::Corrupt }
     }
 
     fn unwritten_sum(&self) -> u64 {

@@ -68,7 +68,7 @@ fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapsho
     );
     store.prepare_restore(RestoredLeases::Keep);
     store.snapshot_begin();
-    assert_eq!(store.snapshot_next(&mut head), Captured::Taken);
+    assert_eq!(store.snapshot_next(&mut head), Captured::Returned);
     assert!(store.blank().restore(&head));
 }
 
@@ -130,7 +130,7 @@ fn a_large_compaction_is_freed_in_steps() {
         store.free_garbage();
         steps += 1;
     }
-    assert_eq!((steps, store.oldest(), store.oldest_in_memory()), (6, Revision(9_000), Revision(9_000)));
+    assert_eq!((steps, store.oldest_revision(), store.oldest_in_memory()), (6, Revision(9_000), Revision(9_000)));
 }
 
 #[test]

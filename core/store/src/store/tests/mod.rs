@@ -116,7 +116,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
     }
 }
 
-fn show_pairs(found: &Found<'_>) -> String {
+fn show_pairs(found: &RangeResult<'_>) -> String {
     let mut text: Vec<String> = found.pairs.items().map(|pair| show_pair(&pair)).collect();
     if text.is_empty() {
         text.push(format!("{}", found.count));
@@ -694,7 +694,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
     assert_eq!(events(&mut harness.store, all, 6, 9999), "next 6");
     assert_eq!(events(&mut harness.store, all, 100, 9999), "next 100", "a watch waits for a future start revision");
     harness.run(&[Operation::Compact { revision: Revision(4) }]);
-    assert_eq!(harness.store.oldest(), Revision(4));
+    assert_eq!(harness.store.oldest_revision(), Revision(4));
     assert_eq!(events(&mut harness.store, single_key, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
     harness.store.scan_changes(Revision(5), &mut |revision, _, key| keys.push((revision.0, key.to_vec())));

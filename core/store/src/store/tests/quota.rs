@@ -117,7 +117,7 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     let mut copy = harness.store.blank();
     let mut head = Vec::new();
     harness.store.snapshot_begin();
-    assert_eq!(harness.store.snapshot_next(&mut head), Captured::Taken);
+    assert_eq!(harness.store.snapshot_next(&mut head), Captured::Returned);
     assert!(is_head(&head) && copy.restore(&head));
     assert_eq!((copy.usage().alarms.len(), copy.fingerprint()), (2, harness.store.fingerprint()));
     copy.prepare_restore(RestoredLeases::Drop);

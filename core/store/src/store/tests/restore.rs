@@ -123,7 +123,10 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
 #[test]
 fn start_batch_applies_only_once_and_only_after_a_restore() {
     let mut machine = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON_MICROS);
-    assert_eq!((machine.revision(), machine.service().oldest()), (Revision(NOON_MICROS), Revision(NOON_MICROS)));
+    assert_eq!(
+        (machine.revision(), machine.service().oldest_revision()),
+        (Revision(NOON_MICROS), Revision(NOON_MICROS))
+    );
     for machine in [&mut machine, &mut state(LeaseId(7))] {
         let hash = machine.state_hash();
         apply(machine, &Batch::start(2 * NOON_MICROS * 1000));
@@ -135,12 +138,14 @@ fn start_batch_applies_only_once_and_only_after_a_restore() {
 fn revisions_continue_above_backup_despite_wrong_clock() {
     for highest in [1, NOON_MICROS, 1 << 52] {
         for unix_ns in [0, 60_000_000_000, (NOON_MICROS - 1) * 1000, NOON_MICROS * 1000, u64::MAX] {
-            let first = first_number(highest, unix_ns);
+            let first = first_restored_number(highest, unix_ns);
             assert!(first > highest && first < 1 << 53, "{highest} at {unix_ns}");
-            assert!(clock_number(highest, unix_ns).is_some() || first >= highest + RESTORE_GAP);
+            assert!(first_number_from_clock(highest, unix_ns).is_some() || first >= highest + RESTORE_GAP);
         }
     }
-    assert!(first_number(1 << 52, (NOON_MICROS + 5) * 1000) > first_number(1 << 52, NOON_MICROS * 1000));
+    assert!(
+        first_restored_number(1 << 52, (NOON_MICROS + 5) * 1000) > first_restored_number(1 << 52, NOON_MICROS * 1000)
+    );
 }
 
 #[test]

@@ -39,14 +39,16 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let failing = line("version(long) = 0");
     for sequence in 2..40 {
         let payload = if sequence % 2 == 0 { &succeeding } else { &failing };
-        let CommandResult::Reply { revision, payload: reply, first: true } =
+        let CommandResult::Reply { revision, payload: reply, is_first_execution: true } =
             apply(&mut machine, request(sequence, payload))
         else {
             panic!("the first attempt must be executed")
         };
         let retry_result = apply(&mut machine, request(sequence, payload));
         let summary = crate::Reply::Summary(crate::ReplySummary::Done { succeeded: sequence % 2 == 0 });
-        let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = retry_result else {
+        let CommandResult::Reply { revision: revision_again, payload: reply_again, is_first_execution: false } =
+            retry_result
+        else {
             panic!("{retry_result:?}")
         };
         assert_eq!(revision_again, revision);

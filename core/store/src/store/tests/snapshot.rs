@@ -17,8 +17,8 @@ fn timestamp(millis: u64) -> Timestamp {
         time: Time::ZERO + Nanos::millis(millis),
         view: View { round: 1, node: NodeId(1) },
         base_index: Index::ZERO,
-        time_of_day: iosdb_core::UnixTime::UNKNOWN,
-        has_stepped: false,
+        wall_clock_time: iosdb_core::UnixTime::UNKNOWN,
+        has_clock_stepped: false,
     }
 }
 

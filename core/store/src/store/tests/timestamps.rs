@@ -15,7 +15,7 @@ fn run(store: &mut Store, millis: u64, caller: &Caller, operation: Operation<'_>
     let log_time = Time::ZERO + Nanos::millis(millis);
     let context = ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() };
     let mut reply = vec![];
-    store.set_time_of_day(UnixTime(millis), None);
+    store.set_wall_clock_time(UnixTime(millis), None);
     store.advance(&context);
     store.apply(&context, &encode_list(&[operation]), &mut reply);
     assert_eq!(store.audit(), Ok(()));
@@ -45,7 +45,7 @@ pub(super) fn snapshot_parts(store: &mut Store) -> Vec<Vec<u8>> {
 #[test]
 fn changes_have_authors_and_monotonic_times() {
     let store = &mut Store::default();
-    let ada = client(1, "ios").logged_in("ada", 3).unwrap();
+    let ada = client(1, "ios").with_login("ada", 3).unwrap();
     run(store, 0, &ada, put(b"k", b"0"));
     run(store, 20, &client(2, "ada"), put(b"k", b"1"));
     run(store, 10, &ada, Operation::Grant { lease: LeaseId(7), ttl: TTL_MIN });

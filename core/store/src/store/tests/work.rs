@@ -78,7 +78,7 @@ fn a_lease_takes_no_more_keys_than_one_request_could_delete() {
     harness.log_time = Time::ZERO + TTL_MIN;
     harness.store.work_limits.request_work = 0;
     harness.run(&[Operation::Compact { revision: Revision(2) }]);
-    assert_eq!((harness.store.len(), harness.store.oldest()), (85, Revision(2)), "neither is ever refused");
+    assert_eq!((harness.store.len(), harness.store.oldest_revision()), (85, Revision(2)), "neither is ever refused");
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Store {
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
         meter.charge(user.roles.len() as Work * work::VISIT);
-        let mut check = Check {
+        let mut check = PermissionCheck {
             store: self,
             name,
             user,
@@ -117,7 +117,7 @@ fn allows_member(action: Action<'_>) -> bool {
 }
 
 /// Authorizes one request from a user without the role `root`.
-struct Check<'s> {
+struct PermissionCheck<'s> {
     store: &'s Store,
     name: &'s str,
     user: &'s User,
@@ -132,7 +132,7 @@ struct Check<'s> {
     denial: OnceCell<Denial>,
 }
 
-impl Check<'_> {
+impl PermissionCheck<'_> {
     /// Records why the request is denied, and returns false. In the message, `reason` follows the user's name.
     #[cold]
     fn deny(&self, reason: fmt::Arguments<'_>) -> bool {
@@ -170,13 +170,13 @@ impl Check<'_> {
                     && self.allows_all(then)
                     && self.allows_all(otherwise)
             }
-            Operation::Refresh { leases } => {
-                leases.into_iter().all(|lease| lease.is_some_and(|lease| self.owns(lease) || self.may_use_lease(lease)))
-            }
+            Operation::Refresh { leases } => leases
+                .into_iter()
+                .all(|lease| lease.is_some_and(|lease| self.owns_lease(lease) || self.may_use_lease(lease))),
             Operation::Sizes(query) => self.may_read(Keys::with_prefix(query.prefix, b"", &mut Vec::new())),
             Operation::PlanUndo(query) => self.may_read(query.keys),
             Operation::DescribeLeases(query) => self.may_read(query.locks.unwrap_or(Keys::ALL)),
-            Operation::Revoke { lease } => self.owns(lease) || self.may_use_lease(lease),
+            Operation::Revoke { lease } => self.owns_lease(lease) || self.may_use_lease(lease),
             Operation::ShowLease { lease, keys } => !keys || self.covers_keys_of(lease, Access::Read),
             Operation::Leases { from: _ } => self.may_read(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
@@ -239,13 +239,13 @@ impl Check<'_> {
                 .get_or_init(|| self.roles.iter().flat_map(|role| role.permissions.clone()).collect::<Vec<_>>().into());
         }
         let search = |role| {
-            self.meter.charge(work::VISIT + work::comparing(key.len().min(FIELD_BYTES_MAX)));
+            self.meter.charge(work::VISIT + work::cost_of_comparing(key.len().min(FIELD_BYTES_MAX)));
             intervals(role).containing(key)
         };
         self.merged.get().map_or_else(|| self.roles.iter().copied().find_map(search), search)
     }
 
-    fn owns(&self, lease: LeaseId) -> bool {
+    fn owns_lease(&self, lease: LeaseId) -> bool {
         self.store.users.owners.get(&lease.0) == Some(&self.user.id)
     }
 

@@ -33,7 +33,7 @@ pub(in crate::store) struct Quotas {
 impl Quotas {
     /// Updates the usage of the quota that covers `key`, if any.
     #[inline]
-    pub fn count(&mut self, key: &[u8], added: u64, removed: u64) {
+    pub fn update_usage(&mut self, key: &[u8], added: u64, removed: u64) {
         if !self.used.is_empty()
             && let Some((prefix, used)) = self.used.range_mut::<[u8], _>(up_to(key)).next_back()
             && key.starts_with(prefix)
@@ -147,13 +147,13 @@ impl Store {
         if quotas.used.is_empty() {
             return Ok(());
         }
-        let mut seen = BTreeSet::new();
+        let mut checked_prefixes = BTreeSet::new();
         let mut growth = BTreeMap::<_, i64>::new();
         for (_, change) in self.history.range(start..self.history.end()) {
             let key = &change.key;
             if let Some(prefix) =
                 quotas.prefix_of(key.as_slice()).filter(|prefix| quotas.used[*prefix] > quotas.limits[*prefix])
-                && seen.insert(key)
+                && checked_prefixes.insert(key)
             {
                 let [before, after] = [change.before.as_ref(), self.entries.get(key.as_slice())]
                     .map(|entry| entry.map_or(0, |entry| entry.weight(key).cast_signed()));

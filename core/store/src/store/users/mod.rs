@@ -14,7 +14,7 @@ mod tokens;
 
 pub(super) use describe::{describe, summarize};
 
-use super::{Record, scrub::Summed, table::Table};
+use super::{Record, scrub::HashSummed, table::Table};
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
@@ -87,7 +87,7 @@ pub(super) struct Users {
 
 impl Users {
     /// Combines `state`, the hash of the rest of the store, with the hash of the users, roles and other tables here.
-    pub fn hash_with(&self, state: u64) -> u64 {
+    pub fn combine_hash(&self, state: u64) -> u64 {
         let AuthStatus { is_enabled, revision } = self.status;
         let users = self.users.hash ^ self.limits.hash ^ self.quotas.limits.hash ^ self.token_ttl.hash;
         let tables = [users, self.roles.hash, self.tokens.table.hash, self.owners.hash];
@@ -124,7 +124,7 @@ impl Users {
         previous
     }
 
-    pub fn tables(&mut self) -> [&mut dyn Summed; 7] {
+    pub fn tables(&mut self) -> [&mut dyn HashSummed; 7] {
         let Self { users, roles, tokens, token_ttl, owners, limits, quotas, .. } = self;
         [users, roles, &mut tokens.table, token_ttl, owners, limits, &mut quotas.limits]
     }
@@ -153,7 +153,7 @@ impl Users {
         if let Some(status) = self.captured_status.take() {
             part.push(STATUS);
             part.extend(to_bytes(&status));
-            return Some(Captured::Taken);
+            return Some(Captured::Returned);
         }
         (self.users.snapshot_next(part))
             .or_else(|| self.roles.snapshot_next(part))

@@ -39,11 +39,11 @@ impl Harness {
     fn new() -> Self {
         let mut harness = Self { store: Store::default(), index: 0, now: Time::ZERO };
         for name in ["root", "ada", "bob"] {
-            harness.manage(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
-            harness.manage(AuthRequest::AddRole { name }).unwrap();
-            harness.manage(AuthRequest::GrantRole { user: name, role: name }).unwrap();
+            harness.send_as_root(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
+            harness.send_as_root(AuthRequest::AddRole { name }).unwrap();
+            harness.send_as_root(AuthRequest::GrantRole { user: name, role: name }).unwrap();
         }
-        harness.manage(AuthRequest::Enable).unwrap();
+        harness.send_as_root(AuthRequest::Enable).unwrap();
         harness
     }
 
@@ -62,7 +62,7 @@ impl Harness {
     }
 
     /// Whether the user is authorized for the operation. If so, the operation is also executed.
-    fn may(&mut self, name: &str, operation: Operation<'_>) -> bool {
+    fn is_allowed(&mut self, name: &str, operation: Operation<'_>) -> bool {
         self.send(&user(name), &encode_list(&[operation])).is_ok()
     }
 
@@ -72,16 +72,16 @@ impl Harness {
     }
 
     /// Sends a request as `root`.
-    fn manage(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
+    fn send_as_root(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
         self.send_request(&user("root"), request)
     }
 
-    fn permit(&mut self, role: &str, key: &[u8], end: &[u8], allow: Allow) {
-        self.manage(AuthRequest::GrantPermission { role, key, end, allow }).unwrap();
+    fn grant_permission(&mut self, role: &str, key: &[u8], end: &[u8], allow: Allow) {
+        self.send_as_root(AuthRequest::GrantPermission { role, key, end, allow }).unwrap();
     }
 
     /// Issues the token `[number; 32]` to `ada`. The version of the password that `ada` starts with is 4.
-    fn issue(&mut self, number: u8) -> Result<AuthReply, AuthError> {
+    fn issue_token(&mut self, number: u8) -> Result<AuthReply, AuthError> {
         self.send_request(&Caller::member(), AuthRequest::IssueToken { name: "ada", version: 4, hash: [number; 32] })
     }
 
@@ -98,34 +98,40 @@ fn root_cannot_be_removed_while_authentication_is_enabled() {
     let mut harness = Harness::new();
     let revoke = AuthRequest::RevokeRole { user: "root", role: "root" };
     for request in [AuthRequest::DeleteUser { name: "root" }, AuthRequest::DeleteRole { name: "root" }, revoke] {
-        assert_eq!(harness.manage(request), Err(AuthError::RootIsNeeded));
+        assert_eq!(harness.send_as_root(request), Err(AuthError::RootIsNeeded));
     }
-    harness.manage(AuthRequest::Disable).unwrap();
-    harness.manage(revoke).unwrap();
-    assert_eq!(harness.manage(AuthRequest::Enable), Err(AuthError::NoRootRole));
+    harness.send_as_root(AuthRequest::Disable).unwrap();
+    harness.send_as_root(revoke).unwrap();
+    assert_eq!(harness.send_as_root(AuthRequest::Enable), Err(AuthError::NoRootRole));
 }
 
 #[test]
 fn a_role_that_does_not_exist_cannot_be_granted() {
     let mut harness = Harness::new();
-    assert_eq!(harness.manage(AuthRequest::GrantRole { user: "root", role: "absent" }), Err(AuthError::RoleNotFound));
+    assert_eq!(
+        harness.send_as_root(AuthRequest::GrantRole { user: "root", role: "absent" }),
+        Err(AuthError::RoleNotFound)
+    );
 }
 
 #[test]
 fn password_change_invalidates_logins_and_tokens() {
     let mut harness = Harness::new();
-    let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
+    let ada = Caller::ANONYMOUS.with_login("ada", 4).unwrap();
     let check = |harness: &Harness, caller: &Caller| {
         harness.store.authorize(caller.borrowed(), Action::Use(ClusterPermission::User))
     };
     assert_eq!(check(&harness, &Caller::ANONYMOUS), Err(Denial::NoUser));
-    assert_eq!(check(&harness, &user("root").rejected()), Err(Denial::Credentials));
+    assert_eq!(check(&harness, &user("root").with_rejected_credentials()), Err(Denial::Credentials));
     assert_eq!(check(&harness, &user("eve")).unwrap_err().kind(), Denial::Forbidden);
-    assert!(check(&harness, &ada).is_ok() && harness.issue(1).is_ok() && harness.has_token(1));
-    harness.manage(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
+    assert!(check(&harness, &ada).is_ok() && harness.issue_token(1).is_ok() && harness.has_token(1));
+    harness.send_as_root(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
     assert_eq!((check(&harness, &ada), harness.has_token(1)), (Err(Denial::Credentials), false));
-    assert_eq!(harness.issue(2), Err(AuthError::InvalidToken));
-    assert!(!harness.may("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })), "only members see hashes");
+    assert_eq!(harness.issue_token(2), Err(AuthError::InvalidToken));
+    assert!(
+        !harness.is_allowed("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })),
+        "only members see hashes"
+    );
     assert!(
         harness.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(),
         "members may not read keys"
@@ -135,7 +141,7 @@ fn password_change_invalidates_logins_and_tokens() {
 #[test]
 fn tokens_expire_and_are_bounded() {
     let mut harness = Harness::new();
-    assert!(harness.issue(1).is_ok() && harness.issue(2).is_ok());
+    assert!(harness.issue_token(1).is_ok() && harness.issue_token(2).is_ok());
     harness.now = Time(DEFAULT_TOKEN_TTL.0 - 1);
     harness.send_request(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
     assert_eq!(harness.store.next_expiry(), Some(Time(DEFAULT_TOKEN_TTL.0)));
@@ -153,11 +159,11 @@ fn tokens_expire_and_are_bounded() {
 fn root_sets_the_lifetime_of_later_tokens() {
     let mut harness = Harness::new();
     let set = |seconds| AuthRequest::SetTokenTtl(Nanos::secs(seconds));
-    assert!(harness.issue(1).is_ok() && !harness.may("ada", Operation::Auth(set(5))));
-    assert_eq!(harness.manage(set(1)), Err(AuthError::InvalidTokenTtl));
-    harness.manage(set(5)).unwrap();
-    harness.reload();
-    harness.issue(2).unwrap();
+    assert!(harness.issue_token(1).is_ok() && !harness.is_allowed("ada", Operation::Auth(set(5))));
+    assert_eq!(harness.send_as_root(set(1)), Err(AuthError::InvalidTokenTtl));
+    harness.send_as_root(set(5)).unwrap();
+    harness.reload_from_snapshot();
+    harness.issue_token(2).unwrap();
     for (seconds, is_valid) in [(4, true), (5, false)] {
         harness.now = Time::ZERO + Nanos::secs(seconds);
         assert_eq!((harness.has_token(1), harness.has_token(2)), (true, is_valid));
@@ -173,57 +179,58 @@ fn built_in_roles_give_their_permission_and_no_keys() {
         ("ios:operator", &[User, Monitor, Operate]),
     ] {
         let mut harness = Harness::new();
-        harness.manage(AuthRequest::GrantRole { user: "ada", role }).unwrap();
+        harness.send_as_root(AuthRequest::GrantRole { user: "ada", role }).unwrap();
         let mut permissions = vec![User, Monitor, Backup, Operate, Root];
         permissions
             .retain(|permission| harness.store.authorize(user("ada").borrowed(), Action::Use(*permission)).is_ok());
         assert_eq!(permissions, expected);
         let report = BackupRequest::Report { time: UnixTime(1), warn_after: Nanos::ZERO };
         for request in [BackupRequest::Follow, BackupRequest::Read { position: 0, time: UnixTime(u64::MAX) }, report] {
-            let decisions = ["ada", "bob"].map(|name| harness.may(name, Operation::Backup(request)));
+            let decisions = ["ada", "bob"].map(|name| harness.is_allowed(name, Operation::Backup(request)));
             assert_eq!(decisions, [role == "ios:backup", false]);
         }
         assert!(
-            !harness.may("ada", Operation::get(b"a")) && !harness.may("ada", Operation::Auth(AuthRequest::Disable))
+            !harness.is_allowed("ada", Operation::get(b"a"))
+                && !harness.is_allowed("ada", Operation::Auth(AuthRequest::Disable))
         );
-        assert_eq!(harness.manage(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
+        assert_eq!(harness.send_as_root(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
     }
 }
 
 #[test]
 fn a_lease_can_be_used_by_its_owner_and_by_whoever_may_write_all_its_keys() {
     let mut harness = Harness::new();
-    ["ada", "bob"].into_iter().for_each(|role| harness.permit(role, b"a", b"", Allow::ReadWrite));
+    ["ada", "bob"].into_iter().for_each(|role| harness.grant_permission(role, b"a", b"", Allow::ReadWrite));
     let ids = encode_list(&[LEASE]);
     let uses = [
         Operation::put_with_lease(b"a", b"", LEASE),
         Operation::Refresh { leases: List::new(&ids) },
         Operation::Revoke { lease: LEASE },
     ];
-    let decisions = |harness: &Harness, name| uses.map(|operation| harness.clone().may(name, operation));
-    assert!(harness.may("ada", GRANT));
+    let decisions = |harness: &Harness, name| uses.map(|operation| harness.clone().is_allowed(name, operation));
+    assert!(harness.is_allowed("ada", GRANT));
     assert_eq!(["ada", "bob", "root"].map(|name| decisions(&harness, name)), [[true; 3], [false; 3], [true; 3]]);
-    assert!(harness.may("ada", uses[0]));
+    assert!(harness.is_allowed("ada", uses[0]));
     assert_eq!(["ada", "bob"].map(|name| decisions(&harness, name)), [[true; 3]; 2]);
-    assert!(harness.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert!(harness.is_allowed("root", Operation::put_with_lease(b"z", b"", LEASE)));
     assert_eq!(["ada", "bob"].map(|name| decisions(&harness, name)), [[false, true, true], [false; 3]]);
-    assert!(!harness.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
+    assert!(!harness.is_allowed("ada", Operation::ShowLease { lease: LEASE, keys: true }));
 
-    harness.manage(AuthRequest::Disable).unwrap();
-    assert!(harness.may("ada", uses[2]) && harness.may("ada", GRANT));
-    harness.manage(AuthRequest::Enable).unwrap();
+    harness.send_as_root(AuthRequest::Disable).unwrap();
+    assert!(harness.is_allowed("ada", uses[2]) && harness.is_allowed("ada", GRANT));
+    harness.send_as_root(AuthRequest::Enable).unwrap();
     assert_eq!(decisions(&harness, "bob"), [true; 3], "for an unowned lease, only the rights on its keys count");
-    assert!(harness.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert!(harness.is_allowed("root", Operation::put_with_lease(b"z", b"", LEASE)));
     assert_eq!(decisions(&harness, "bob"), [false; 3]);
 }
 
 #[test]
 fn a_list_of_locks_stays_within_its_key_range_for_any_cursor() {
     let mut harness = Harness::new();
-    harness.permit("ada", b"b", b"c", Allow::Read);
-    assert!(harness.may("root", GRANT));
+    harness.grant_permission("ada", b"b", b"c", Allow::Read);
+    assert!(harness.is_allowed("root", GRANT));
     for key in [b"a/7", b"b/7", b"c/7"] {
-        assert!(harness.may("root", Operation::put_with_lease(key, b"", LEASE)));
+        assert!(harness.is_allowed("root", Operation::put_with_lease(key, b"", LEASE)));
     }
     for (lease, key, count) in [(LEASE, b"a", 1), (LEASE, b"c", 0), (LeaseId(1), b"c", 1)] {
         let query = LeaseQuery { locks: Some(Keys::Between(b"b", b"c")), from: LeaseCursor { lease, key } };
@@ -236,15 +243,15 @@ fn a_list_of_locks_stays_within_its_key_range_for_any_cursor() {
 #[test]
 fn snapshots_keep_users_and_a_restore_drops_tokens() {
     let mut harness = Harness::new();
-    harness.permit("ada", b"a", b"b", Allow::ReadWrite);
-    assert!(harness.issue(1).is_ok() && harness.may("ada", GRANT));
+    harness.grant_permission("ada", b"a", b"b", Allow::ReadWrite);
+    assert!(harness.issue_token(1).is_ok() && harness.is_allowed("ada", GRANT));
     let before = harness.clone();
     let mut copy = harness.store.blank();
     let mut part = Vec::new();
     harness.store.snapshot_begin();
-    assert!(harness.issue(2).is_ok() && harness.may("ada", Operation::Revoke { lease: LEASE }));
-    harness.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
-    harness.manage(AuthRequest::Disable).unwrap();
+    assert!(harness.issue_token(2).is_ok() && harness.is_allowed("ada", Operation::Revoke { lease: LEASE }));
+    harness.send_as_root(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    harness.send_as_root(AuthRequest::Disable).unwrap();
     while harness.store.snapshot_next(&mut part) != Captured::End {
         assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
     }
@@ -259,9 +266,9 @@ fn snapshots_keep_users_and_a_restore_drops_tokens() {
     let revoke = Operation::Revoke { lease: harness.store.leases().next().unwrap() };
     assert!(
         !harness.has_token(1)
-            && harness.may("ada", Operation::get(b"a1"))
-            && !harness.may("bob", revoke)
-            && harness.may("ada", revoke)
+            && harness.is_allowed("ada", Operation::get(b"a1"))
+            && !harness.is_allowed("bob", revoke)
+            && harness.is_allowed("ada", revoke)
     );
 }
 
@@ -275,7 +282,7 @@ impl Random {
         choices[self.0.next_u32() as usize % choices.len()]
     }
 
-    fn flip(&mut self) -> bool {
+    fn random_bool(&mut self) -> bool {
         self.pick(&[false, true])
     }
 
@@ -294,12 +301,13 @@ impl Random {
 
     fn operations(&mut self, likely_keys: &[&'static [u8]], depth: usize) -> Vec<u8> {
         let keys = self.keys(likely_keys);
-        let previous = self.flip();
+        let previous = self.random_bool();
         let limit = self.pick(&[0, 1, u32::MAX, u32::MAX]);
         let key = keys.first();
         let value = self.pick(&[&b"1"[..], b"x"]);
         let lease = self.pick(&[LeaseId::NONE, LeaseId(1)]);
-        let order = Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.flip() };
+        let order =
+            Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.random_bool() };
         let part = self.pick(&[Part::Entries, Part::Keys, Part::Count]);
         let relation = self.pick(&[Relation::Equal, Relation::Greater]);
         let target =
@@ -307,7 +315,11 @@ impl Random {
         let compares = encode_list(&[Compare { keys, relation, target }]);
         let kind = self.pick(&[0, 0, 1, 1, 2, 3, 4, 5, 5]);
         let [then, otherwise] = [(); 2].map(|()| {
-            if kind == 5 && depth > 0 && self.flip() { self.operations(likely_keys, depth - 1) } else { Vec::new() }
+            if kind == 5 && depth > 0 && self.random_bool() {
+                self.operations(likely_keys, depth - 1)
+            } else {
+                Vec::new()
+            }
         });
         encode_list(&[match kind {
             0 => {
@@ -336,7 +348,7 @@ impl Random {
             SizeQuery { prefix: self.pick(likely_keys), measure, cursor: self.pick(&KEYS), limit: self.pick(&[1, 9]) };
         let keys = self.keys(likely_keys);
         let changes = ChangeQuery {
-            newest_first: self.flip(),
+            newest_first: self.random_bool(),
             cursor: self.pick(&[None, None, Some(1), Some(6), Some(u64::MAX)]),
             limit: self.pick(&[0, 1, u32::MAX]),
             ..ChangeQuery::new(keys)
@@ -363,13 +375,13 @@ impl Random {
 
 /// Whether a reply shows a key or value that `may_read` forbids. The key that a sequential put returns does not count,
 /// because the caller has just created it.
-fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> bool) -> bool {
+fn leaks_unreadable_keys(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> bool) -> bool {
     outcomes.iter().any(|outcome| match outcome {
         OperationReply::Found(found) | OperationReply::Deleted(found) => {
             found.pairs.items().any(|pair| !may_read(pair.key)) || !found.next.is_empty() && !may_read(found.next)
         }
         OperationReply::Written { previous } => previous.is_some_and(|pair| !may_read(pair.key)),
-        OperationReply::Branch { outcomes, .. } => shows_too_much(outcomes, may_read),
+        OperationReply::Branch { outcomes, .. } => leaks_unreadable_keys(outcomes, may_read),
         OperationReply::Sizes(page) => page.rows.items().chain(page.largest.items()).any(|row| !may_read(row.name)),
         OperationReply::Changes(page) => page.changes.items().any(|change| !may_read(change.event.pair.key)),
         OperationReply::UndoPlan(page) => {
@@ -386,14 +398,14 @@ fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> 
 fn check_noninterference(random: &mut Random) -> usize {
     let mut original = Harness::new();
     let mut granted = Vec::new();
-    original.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    original.send_as_root(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
     for _ in 0..random.pick(&[1, 2, 3, 5]) {
         let role = random.pick(&["ada", "bob"]);
         let key = random.pick(&KEYS);
         let end = random.pick(&KEYS);
         let allow = random.pick(&[Allow::Read, Allow::Write, Allow::ReadWrite, Allow::ReadWrite]);
         let is_new = granted.iter().all(|(first, last, _)| (*first, *last) != (key, end));
-        if is_new && original.manage(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
+        if is_new && original.send_as_root(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
             granted.push((key, end, allow));
         }
     }
@@ -409,16 +421,19 @@ fn check_noninterference(random: &mut Random) -> usize {
     let may_read = |key: &[u8]| is_covered(Allow::Write, key);
     let may_write = |key: &[u8]| is_covered(Allow::Read, key);
     let likely_keys: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
-    assert!(original.may("root", Operation::Grant { lease: LeaseId(2), ttl: Nanos::secs(100) }));
+    assert!(original.is_allowed("root", Operation::Grant { lease: LeaseId(2), ttl: Nanos::secs(100) }));
     let mut twin = original.clone();
     for key in KEYS {
         if may_read(key) || may_write(key) {
-            assert!(original.may("root", Operation::put(key, b"5")) && twin.may("root", Operation::put(key, b"5")));
+            assert!(
+                original.is_allowed("root", Operation::put(key, b"5"))
+                    && twin.is_allowed("root", Operation::put(key, b"5"))
+            );
         } else {
             // Both stores get one write, so that their revisions stay equal.
             let hidden = KEYS.into_iter().find(|key| !may_read(key) && !may_write(key)).unwrap();
-            assert!(original.may("root", Operation::put_with_lease(key, b"1", LeaseId(2))));
-            assert!(twin.may("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
+            assert!(original.is_allowed("root", Operation::put_with_lease(key, b"1", LeaseId(2))));
+            assert!(twin.is_allowed("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
         }
     }
     let unwritable_entries = |harness: &Harness| {
@@ -435,7 +450,7 @@ fn check_noninterference(random: &mut Random) -> usize {
         assert_eq!(reply, twin.send(&ada, &request), "{operations:?} with {granted:?}");
         assert_eq!(unwritable_entries(&original), before, "{operations:?} with {granted:?}");
         if let Some(Ok(Reply::Outcomes(outcomes))) = reply.as_deref().ok().map(Reply::decode) {
-            assert!(!shows_too_much(&outcomes, &may_read), "{operations:?} with {granted:?}");
+            assert!(!leaks_unreadable_keys(&outcomes, &may_read), "{operations:?} with {granted:?}");
         }
         allowed += usize::from(reply.is_ok());
         let keys = random.keys(&likely_keys);
@@ -468,7 +483,7 @@ impl Harness {
     }
 
     /// Replaces the store with one that is restored from its snapshot.
-    fn reload(&mut self) {
+    fn reload_from_snapshot(&mut self) {
         let mut copy = self.store.blank();
         let mut part = Vec::new();
         self.store.snapshot_begin();
@@ -483,17 +498,17 @@ impl Harness {
 #[test]
 fn a_quota_rejects_only_growth_below_its_prefix() {
     let mut harness = Harness::new();
-    harness.permit("ada", b"a", b"z", Allow::ReadWrite);
+    harness.grant_permission("ada", b"a", b"z", Allow::ReadWrite);
     let put = |key, value| {
         Operation::Put(Put { key, value: Some(value), lease: PutLease::To(LeaseId::NONE), previous: false })
     };
     let delete = |key| Operation::Delete { keys: Keys::One(key), limit: u32::MAX, previous: false };
     assert_eq!(harness.failure(&[put(b"a/1", b"12"), put(b"a/2", b"12"), put(b"b", b"12")]), None);
-    harness.manage(AuthRequest::SetQuota { prefix: b"a/", limit: Some(300) }).unwrap();
+    harness.send_as_root(AuthRequest::SetQuota { prefix: b"a/", limit: Some(300) }).unwrap();
     for prefix in [&b"a"[..], b"a/b"] {
-        assert_eq!(harness.manage(AuthRequest::SetQuota { prefix, limit: Some(1) }), Err(AuthError::NestedQuota));
+        assert_eq!(harness.send_as_root(AuthRequest::SetQuota { prefix, limit: Some(1) }), Err(AuthError::NestedQuota));
     }
-    harness.reload();
+    harness.reload_from_snapshot();
     let over = Some(ExecutionError::OverQuota(b"a/"[..].into(), 300));
     assert_eq!(harness.failure(&[put(b"c", b""), put(b"a/1", b"123")]), over);
     assert_eq!(harness.store.get(b"c"), None);
@@ -501,7 +516,7 @@ fn a_quota_rejects_only_growth_below_its_prefix() {
     assert_eq!(harness.failure(&[delete(b"a/1"), put(b"a/3", b"1")]), None);
     assert_eq!(harness.failure(&[delete(b"a/2"), put(b"a/3", &[0; 97])]), None);
     assert_eq!(harness.failure(&[put(b"a/3", &[0; 98])]), over);
-    harness.manage(AuthRequest::SetQuota { prefix: b"a/", limit: None }).unwrap();
+    harness.send_as_root(AuthRequest::SetQuota { prefix: b"a/", limit: None }).unwrap();
     assert_eq!(harness.failure(&[put(b"a/3", &[0; 98])]), None);
 }
 
@@ -510,8 +525,8 @@ fn user_limit_overrides_role_limit() {
     let mut harness = Harness::new();
     let limit = |harness: &mut Harness, subject, leases: u32| {
         let limits = UserLimits { leases: leases.try_into().ok(), ..UserLimits::default() };
-        harness.manage(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
-        harness.reload();
+        harness.send_as_root(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
+        harness.reload_from_snapshot();
     };
     let grant = [Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) }];
     let granted = |harness: &mut Harness| (0..9).take_while(|_| harness.failure(&grant).is_none()).count();
@@ -522,7 +537,7 @@ fn user_limit_overrides_role_limit() {
     assert_eq!(granted(&mut harness), 1);
     harness.now = harness.now + Nanos::secs(11);
     assert_eq!(granted(&mut harness), 3);
-    harness.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    harness.send_as_root(AuthRequest::DeleteRole { name: "ada" }).unwrap();
     assert_eq!(granted(&mut harness), 9);
 }
 
@@ -550,7 +565,7 @@ fn the_leases_of_one_user_leave_half_of_the_store_free() {
 #[test]
 fn cost_estimate_respects_the_work_limit() {
     let mut harness = Harness::new();
-    (0..100).for_each(|key| assert!(harness.may("root", Operation::put(&[key + 1], b""))));
+    (0..100).for_each(|key| assert!(harness.is_allowed("root", Operation::put(&[key + 1], b""))));
     harness.store.work_limits.request_work = 300_000;
     let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
     let request = encode_list(&[Operation::AllowLarge, delete_all]);
@@ -564,7 +579,7 @@ fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
     let mut harness = Harness::new();
     let grant = Operation::Grant { lease: LeaseId::NONE, ttl: Nanos::secs(10) };
     for operation in [grant, Operation::put(b"k", b""), Operation::delete(b"k")].repeat(100) {
-        assert!(harness.may("root", operation));
+        assert!(harness.is_allowed("root", operation));
     }
     for scan in [
         Operation::Changes(ChangeQuery::new(Keys::ALL)),
@@ -583,7 +598,7 @@ fn scans_of_changes_and_leases_have_a_cost_in_a_store_without_keys() {
 #[test]
 fn sorting_long_values_counts_against_the_work_limit() {
     let mut harness = Harness::new();
-    harness.permit("ada", b"a", b"z", Allow::ReadWrite);
+    harness.grant_permission("ada", b"a", b"z", Allow::ReadWrite);
     assert_eq!(harness.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
     harness.store.work_limits.request_work = 20_000;
     let failure = [SortBy::Version, SortBy::Value].map(|sort_by| {
@@ -607,10 +622,10 @@ fn the_summary_of_a_rejected_request_is_one_short_line_without_a_secret() {
 #[test]
 fn an_operation_gets_the_same_decision_after_the_roles_are_merged() {
     let mut harness = Harness::new();
-    harness.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
-    harness.permit("ada", b"a", b"b", Allow::ReadWrite);
-    harness.permit("bob", b"b", b"c", Allow::Read);
-    harness.permit("bob", b"\0", b"a", Allow::Write);
+    harness.send_as_root(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    harness.grant_permission("ada", b"a", b"b", Allow::ReadWrite);
+    harness.grant_permission("bob", b"b", b"c", Allow::Read);
+    harness.grant_permission("bob", b"\0", b"a", Allow::Write);
     // Each of these operations needs both roles. After many such lookups, the check merges the roles' permissions.
     let allowed = encode_list(&[Operation::count(Keys::Between(b"a", b"c"))]).repeat(40);
     let decision = |request: &[u8]| harness.store.authorize(user("ada").borrowed(), Action::Request(request));
@@ -632,17 +647,17 @@ fn users_roles_and_permissions_are_bounded() {
         AuthRequest::GrantPermission { role: "ada", key, end: b"", allow: Allow::Read }
     }
     assert_eq!(
-        count_until_limit(|harness, name| harness.manage(AuthRequest::AddUser { name, password: None })),
+        count_until_limit(|harness, name| harness.send_as_root(AuthRequest::AddUser { name, password: None })),
         4096 - 3
     );
-    assert_eq!(count_until_limit(|harness, name| harness.manage(AuthRequest::AddRole { name })), 4096 - 3);
+    assert_eq!(count_until_limit(|harness, name| harness.send_as_root(AuthRequest::AddRole { name })), 4096 - 3);
     let roles = count_until_limit(|harness, role| {
-        harness.manage(AuthRequest::AddRole { name: role })?;
-        harness.manage(AuthRequest::GrantRole { user: "ada", role })
+        harness.send_as_root(AuthRequest::AddRole { name: role })?;
+        harness.send_as_root(AuthRequest::GrantRole { user: "ada", role })
     });
     assert_eq!(roles, 64 - 1);
-    assert_eq!(count_until_limit(|harness, key| harness.manage(grant(key.as_bytes()))), 1000);
-    assert_eq!([1024, 1025].map(|length| Harness::new().manage(grant(&vec![1; length])).is_ok()), [true, false]);
+    assert_eq!(count_until_limit(|harness, key| harness.send_as_root(grant(key.as_bytes()))), 1000);
+    assert_eq!([1024, 1025].map(|length| Harness::new().send_as_root(grant(&vec![1; length])).is_ok()), [true, false]);
 }
 
 #[test]
@@ -653,8 +668,10 @@ fn the_bytes_of_all_roles_are_bounded() {
     let granted = (0..9000_u32).take_while(|number| {
         let role = (number / 4).to_string();
         let key = number.to_be_bytes().repeat(256);
-        _ = harness.manage(AuthRequest::AddRole { name: &role });
-        harness.manage(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read }).is_ok()
+        _ = harness.send_as_root(AuthRequest::AddRole { name: &role });
+        harness
+            .send_as_root(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read })
+            .is_ok()
     });
     assert!((7000..=8192).contains(&granted.count()), "16 MiB hold that many permissions of 2 KiB");
 }
@@ -667,11 +684,11 @@ fn tokens_expire_in_steps_and_a_full_table_leaves_a_few_to_each_user() {
         harness.send_request(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
     }
     harness.store.users.tokens.bytes_max = Some(1500 * 300);
-    (1..=65).for_each(|number| _ = harness.issue(number).unwrap());
+    (1..=65).for_each(|number| _ = harness.issue_token(number).unwrap());
     assert_eq!((harness.has_token(1), harness.has_token(2)), (false, true));
     harness.now = Time(DEFAULT_TOKEN_TTL.0);
     let left = [(); 2].map(|()| {
-        harness.manage(AuthRequest::Status).unwrap();
+        harness.send_as_root(AuthRequest::Status).unwrap();
         harness.store.users.tokens.table.len()
     });
     assert_eq!(left, [564, 0]);

@@ -34,13 +34,13 @@ pub(super) struct Token {
     pub end: Time,
 }
 
-/// Invariants: `by_end` and `by_user` each index every token exactly once, and `by_user` has no empty sets.
+/// Invariants: `by_expiry` and `by_user` each index every token exactly once, and `by_user` has no empty sets.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tokens {
     pub table: Table<TokenHash, Token, TOKEN>,
     /// The memory that the cluster's capacity allows for tokens. It can lower the limit [`TOKENS_MAX`].
     pub bytes_max: Option<u64>,
-    by_end: BTreeSet<(Time, TokenHash)>,
+    by_expiry: BTreeSet<(Time, TokenHash)>,
     by_user: BTreeMap<String, BTreeSet<(Time, TokenHash)>>,
 }
 
@@ -57,14 +57,14 @@ impl Tokens {
 
     pub fn insert(&mut self, hash: TokenHash, token: Token) {
         self.remove(hash);
-        self.by_end.insert((token.end, hash));
+        self.by_expiry.insert((token.end, hash));
         self.by_user.entry(token.user.clone()).or_default().insert((token.end, hash));
         self.table.set(hash, Some(token));
     }
 
     fn remove(&mut self, hash: TokenHash) {
         let Some(Token { user, end, .. }) = self.table.set(hash, None) else { return };
-        self.by_end.remove(&(end, hash));
+        self.by_expiry.remove(&(end, hash));
         let user_tokens = self.by_user.get_mut(&user).expect("each token is listed for its user");
         user_tokens.remove(&(end, hash));
         if user_tokens.is_empty() {
@@ -73,18 +73,18 @@ impl Tokens {
     }
 
     pub fn next_expiry(&self) -> Option<Time> {
-        self.by_end.first().map(|(end, _)| *end)
+        self.by_expiry.first().map(|(end, _)| *end)
     }
 
     pub fn expire(&mut self, log_time: Time) {
         for _ in 0..EXPIRED_MAX {
-            let Some(&(_, hash)) = self.by_end.first().filter(|(end, _)| *end <= log_time) else { return };
+            let Some(&(_, hash)) = self.by_expiry.first().filter(|(end, _)| *end <= log_time) else { return };
             self.remove(hash);
         }
     }
 
     pub fn clear(&mut self) {
-        while let Some(&(_, hash)) = self.by_end.first() {
+        while let Some(&(_, hash)) = self.by_expiry.first() {
             self.remove(hash);
         }
     }
@@ -92,7 +92,11 @@ impl Tokens {
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
         let mut computed = Self::default();
         self.table.iter().for_each(|(hash, token)| computed.insert(*hash, token.clone()));
-        audit::compare("indexes of tokens", (&self.by_end, &self.by_user), (&computed.by_end, &computed.by_user))?;
+        audit::compare(
+            "indexes of tokens",
+            (&self.by_expiry, &self.by_user),
+            (&computed.by_expiry, &computed.by_user),
+        )?;
         self.table.audit(has_snapshot)
     }
 }

@@ -23,7 +23,7 @@
 //! A rejected command has never left this queue, so this attempt is never executed. The client knows whether it has
 //! made other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
 
-use super::waiter::{Waiter, origin_of, report_rejection};
+use super::waiter::{Waiter, batch_origin_of, report_rejection};
 use crate::{
     audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
@@ -91,9 +91,9 @@ impl Request {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedRequest {
     pub(super) request: Request,
-    arrived: Time,
+    arrived_at: Time,
     /// The command's *queue number*, assigned on arrival. Each tenant's commands are queued in the order of these
     /// numbers.
     number: u64,
@@ -101,7 +101,7 @@ pub(crate) struct Queued {
     quota_owner: Option<ConnectionId>,
 }
 
-impl Queued {
+impl QueuedRequest {
     fn waiting_connection(&self) -> Option<ConnectionId> {
         self.request.waiter.connection().filter(|_| !matches!(self.request.command, Command::Close { .. }))
     }
@@ -109,7 +109,7 @@ impl Queued {
     /// Whether the command has waited for more than three quarters of its timeout.
     #[inline]
     fn is_expired(&self, now: Time) -> bool {
-        now.since(self.arrived).0 > self.request.deadline.since(self.arrived).0 / 4 * 3
+        now.since(self.arrived_at).0 > self.request.deadline.since(self.arrived_at).0 / 4 * 3
     }
 }
 
@@ -117,7 +117,8 @@ impl Queued {
 pub(crate) struct BatchCapacity {
     commands: usize,
     bytes: usize,
-    /// The [`origin_of`] that all commands of the batch share. The outer `None` means that the batch is still empty.
+    /// The [`batch_origin_of`] that all commands of the batch share. The outer `None` means that the batch is still
+    /// empty.
     pub(super) origin: Option<Option<NodeId>>,
 }
 
@@ -129,7 +130,7 @@ impl BatchCapacity {
     /// Reserves capacity for a request, and returns whether it fits. The first request of a batch always fits.
     #[inline]
     fn reserve(&mut self, options: &Options, request: &Request) -> bool {
-        let origin = origin_of(options, request.waiter);
+        let origin = batch_origin_of(options, request.waiter);
         let size = request.size();
         let fits = self.origin.is_none_or(|first| first == origin && self.commands > 0 && size <= self.bytes);
         if fits {
@@ -183,16 +184,16 @@ impl RequestNumbers {
 /// Commands that have not left this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Backlog {
-    urgent: FairQueue<Queued>,
-    ordinary: FairQueue<Queued>,
+    urgent: FairQueue<QueuedRequest>,
+    ordinary: FairQueue<QueuedRequest>,
     /// The arrival times of the oldest urgent and the oldest ordinary command. Cached to avoid scanning all tenants.
     urgent_since: Option<Time>,
     ordinary_since: Option<Time>,
     /// The queue number of the command that was admitted last.
     last_number: u64,
-    /// The commands up to this queue number have passed [`Backlog::check_new`].
+    /// The commands up to this queue number have passed [`Backlog::check_new_commands`].
     last_checked: u64,
-    /// The queue number of each write, from its arrival until [`Backlog::finish`].
+    /// The queue number of each write, from its arrival until [`Backlog::finish_waiter`].
     writes: RequestNumbers,
     /// The pending session requests, such as registrations and keep-alives, of this node's clients. When a request is
     /// slow, its client asks whether the request is still pending, and abandons the attempt if the node says no.
@@ -206,7 +207,7 @@ pub(crate) struct Backlog {
     last_user: Option<Tenant>,
     /// The send number (see [`Backlog::take_urgent`]) of the costly batch in flight. No ordinary command is sent until
     /// that batch is acknowledged.
-    costly_send: Option<u64>,
+    costly_send_number: Option<u64>,
     /// For each group of urgent commands in flight: its send number, and its size in bytes. The send window does not
     /// count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
@@ -233,7 +234,7 @@ impl Backlog {
                 SEND_WINDOW_MAX.min(options.link_bytes as u64 / 2),
             ),
             last_user: None,
-            costly_send: None,
+            costly_send_number: None,
             urgent_sends: VecDeque::new(),
             urgent_bytes_in_flight: 0,
         }
@@ -266,13 +267,13 @@ impl Backlog {
 
     /// The urgent commands with their times of arrival.
     pub(super) fn urgent_commands(&self) -> impl Iterator<Item = (Time, &Command)> {
-        self.urgent.iter().map(|queued| (queued.arrived, &queued.request.command))
+        self.urgent.iter().map(|queued| (queued.arrived_at, &queued.request.command))
     }
 
     /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
     #[inline]
     pub(crate) fn is_congested(&self, now: Time) -> bool {
-        self.ordinary_since.is_some_and(|since| now.since(since) > self.send_window.target())
+        self.ordinary_since.is_some_and(|since| now.since(since) > self.send_window.target_delay())
     }
 
     // ---- Arrival.
@@ -322,13 +323,13 @@ impl Backlog {
             self.send_window.shorten(context.now);
         }
         request.is_urgent = (request.is_urgent || self.may_bypass(context.now, size))
-            && connection
-                .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
-                .is_none_or(|used| !context.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
+            && connection.and_then(|connection| self.urgent_bytes_by_connection.get(&connection)).is_none_or(|used| {
+                !context.report_if_at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes)
+            });
         if let Some(retry_after) =
             self.retry_after_if_overloaded(context.now, options, other_commands, tenant, &request)
         {
-            context.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
+            context.report_if_at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
             return shed(context, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
@@ -353,7 +354,11 @@ impl Backlog {
             false => (&mut self.ordinary, &mut self.ordinary_since),
         };
         since.get_or_insert(context.now);
-        queue.push_back(tenant, size, Queued { request, arrived: context.now, number: self.last_number, quota_owner });
+        queue.push_back(
+            tenant,
+            size,
+            QueuedRequest { request, arrived_at: context.now, number: self.last_number, quota_owner },
+        );
     }
 
     /// Whether a command of `size` bytes may bypass the ordinary queue, as if it were urgent. The command must be so
@@ -384,9 +389,9 @@ impl Backlog {
         let unit = if latency > options.election_timeout.times(2) { latency } else { options.election_timeout };
         let request_delay_max = request.delay_max(now, unit);
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
-        let waited = self.ordinary.front_of(tenant).map_or(Nanos::ZERO, |first| now.since(first.arrived));
+        let waited = self.ordinary.front_of(tenant).map_or(Nanos::ZERO, |first| now.since(first.arrived_at));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
-        let delay = self.send_window.time_for(bytes_ahead as u64).unwrap_or(waited);
+        let delay = self.send_window.transfer_time_for(bytes_ahead as u64).unwrap_or(waited);
         (is_full || delay > request_delay_max).then(|| Nanos(delay.0 / 2).min(options.election_timeout))
     }
 
@@ -428,7 +433,7 @@ impl Backlog {
     #[inline]
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let fits = |size| self.send_window.fits(now, size as u64);
-        self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
+        self.costly_send_number.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
     /// The size in bytes at which a batch is full. Several batches fit in the send window, so that links and disks work
@@ -441,7 +446,8 @@ impl Backlog {
     /// Whether a batch would gain nothing by waiting for more commands.
     #[inline]
     pub(super) fn fills_a_batch(&self, options: &Options) -> bool {
-        let origin = |queued: Option<&Queued>| queued.map(|queued| origin_of(options, queued.request.waiter));
+        let origin =
+            |queued: Option<&QueuedRequest>| queued.map(|queued| batch_origin_of(options, queued.request.waiter));
         self.len() >= options.max_batch
             || self.len() > 1 && self.bytes() > self.batch_bytes(options)
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
@@ -455,7 +461,7 @@ impl Backlog {
         options: &Options,
         number: u64,
         capacity: &mut BatchCapacity,
-        mut take: impl FnMut(Queued),
+        mut take: impl FnMut(QueuedRequest),
     ) {
         let before = self.urgent_bytes_in_flight;
         while self.may_send_urgent()
@@ -480,7 +486,7 @@ impl Backlog {
         number: u64,
         capacity: &mut BatchCapacity,
         execution_time: ExecutionTime,
-        mut take: impl FnMut(Queued),
+        mut take: impl FnMut(QueuedRequest),
     ) -> u64 {
         if !self.may_send_ordinary(context.now) {
             return 0;
@@ -489,9 +495,9 @@ impl Backlog {
         let bytes_max = self.batch_bytes(options).min(free as usize);
         let mut bytes = 0;
         let mut batch_time = Nanos::ZERO;
-        while self.costly_send.is_none() {
+        while self.costly_send_number.is_none() {
             self.expire_front(context);
-            let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
+            let fits = |queued: &QueuedRequest| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && capacity.reserve(options, &queued.request));
             let Some(queued) = next else { break };
             bytes += queued.request.size();
@@ -500,7 +506,7 @@ impl Backlog {
             {
                 self.ordinary.charge(queued.request.caller.borrowed().tenant(), (time.0 / BYTE_TIME.0) as usize);
                 batch_time = batch_time + time;
-                self.costly_send = (batch_time >= COSTLY_BATCH_TIME).then_some(number);
+                self.costly_send_number = (batch_time >= COSTLY_BATCH_TIME).then_some(number);
             }
             take(queued);
         }
@@ -515,7 +521,7 @@ impl Backlog {
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
         self.send_window.acknowledge(now, number, now);
-        self.costly_send.take_if(|costly| *costly <= number);
+        self.costly_send_number.take_if(|costly| *costly <= number);
         self.acknowledge_urgent(number);
     }
 
@@ -529,7 +535,7 @@ impl Backlog {
 
     /// Forgets a command that has left the queue, once its client has its reply or has disconnected.
     #[inline]
-    pub(super) fn finish(&mut self, waiter: &Waiter) {
+    pub(super) fn finish_waiter(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
             self.writes.remove(write);
         } else if let Waiter::Client { connection, request, .. } = *waiter {
@@ -544,8 +550,8 @@ impl Backlog {
     pub(super) fn expire_front(&mut self, context: &mut StepContext) {
         let before = self.ordinary.len();
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(context.now)) {
-            self.finish(&queued.request.waiter);
-            shed(context, queued.request.waiter, self.send_window.target());
+            self.finish_waiter(&queued.request.waiter);
+            shed(context, queued.request.waiter, self.send_window.target_delay());
         }
         if self.ordinary.len() < before {
             self.ordinary_since = oldest_arrival(&self.ordinary);
@@ -555,7 +561,7 @@ impl Backlog {
     /// Rejects all expired commands, including those that are queued behind a command that has not expired.
     pub(crate) fn expire(&mut self, context: &mut StepContext) {
         let now = context.now;
-        let retry_after = self.send_window.target();
+        let retry_after = self.send_window.target_delay();
         self.remove(|queued| queued.is_expired(now), |queued| shed(context, queued.request.waiter, retry_after));
     }
 
@@ -566,7 +572,7 @@ impl Backlog {
 
     /// Like [`Backlog::forget`], but keeps the commands that close a session, because a client does not wait for their
     /// result.
-    pub(super) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
+    pub(super) fn forget_except_session_closes(&mut self, connection: ConnectionId) {
         self.remove(|queued| queued.waiting_connection() == Some(connection), |_| ());
     }
 
@@ -588,12 +594,16 @@ impl Backlog {
         );
     }
 
-    pub(crate) fn has_unchecked(&self) -> bool {
+    pub(crate) fn has_unchecked_commands(&self) -> bool {
         self.last_checked < self.last_number
     }
 
     /// Rejects the commands that have arrived since the last call and fail `check`.
-    pub(crate) fn check_new(&mut self, context: &mut StepContext, check: impl Fn(&Request) -> Result<(), Rejection>) {
+    pub(crate) fn check_new_commands(
+        &mut self,
+        context: &mut StepContext,
+        check: impl Fn(&Request) -> Result<(), Rejection>,
+    ) {
         let checked = core::mem::replace(&mut self.last_checked, self.last_number);
         let unchecked = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
         let rejections: BTreeMap<_, _> =
@@ -604,7 +614,7 @@ impl Backlog {
         );
     }
 
-    fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(&Queued)) {
+    fn remove(&mut self, should_remove: impl Fn(&QueuedRequest) -> bool, mut on_removed: impl FnMut(&QueuedRequest)) {
         if !self.urgent.iter().chain(self.ordinary.iter()).any(&should_remove) {
             return;
         }
@@ -613,7 +623,7 @@ impl Backlog {
             queue.retain(|queued| {
                 if should_remove(queued) {
                     self.release_quota(queued);
-                    self.finish(&queued.request.waiter);
+                    self.finish_waiter(&queued.request.waiter);
                     on_removed(queued);
                 }
                 !should_remove(queued)
@@ -625,12 +635,12 @@ impl Backlog {
 
     /// The connections that wait for queued commands.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.urgent.iter().chain(self.ordinary.iter()).filter_map(Queued::waiting_connection)
+        self.urgent.iter().chain(self.ordinary.iter()).filter_map(QueuedRequest::waiting_connection)
     }
 
     /// The lowest send number under which commands are in flight.
     pub(super) fn oldest_in_flight(&self) -> Option<u64> {
-        self.send_window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
+        self.send_window.oldest_flight().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
     }
 
     /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
@@ -665,7 +675,7 @@ impl Backlog {
     }
 
     /// Updates the quota of urgent bytes for a command that has left its queue.
-    fn release_quota(&mut self, Queued { request, quota_owner, .. }: &Queued) {
+    fn release_quota(&mut self, QueuedRequest { request, quota_owner, .. }: &QueuedRequest) {
         if let Some(connection) = *quota_owner
             && let Some(used) = self.urgent_bytes_by_connection.get_mut(&connection)
         {
@@ -677,8 +687,8 @@ impl Backlog {
     }
 }
 
-fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
-    queue.fronts().map(|first| first.arrived).min()
+fn oldest_arrival(queue: &FairQueue<QueuedRequest>) -> Option<Time> {
+    queue.fronts().map(|first| first.arrived_at).min()
 }
 
 /// Rejects a command because this node is overloaded.

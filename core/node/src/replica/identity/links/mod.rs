@@ -1,12 +1,12 @@
 //! The handshake of every link (`Hello`), and the bootstrap of the cluster.
 //!
-//! In this module, a *disk* is a data directory. It is identified by its random nonce ([`DataDirectoryId`]), not by the
+//! In this module, a *disk* is a data directory. It is identified by its random id ([`DataDirectoryId`]), not by the
 //! node id written on it. An emptied or replaced directory with a known id has forgotten its promises and must not vote
 //! (H12). So every link starts with `Hello`, and all other messages are ignored until the peer's disk and incarnation
 //! have been verified. [`super::copies`] distinguishes a disk from its copies.
 //!
 //! # Bootstrapping
-//! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
+//! The cluster id is a hash of the first configuration and of the disk ids of its members, the *first members*.
 //! Bootstrapping takes two steps, so that two sets of disks can never start under the same node ids:
 //! 1. A member that has a link to every member, or receives the full list, persists the list and the cluster id.
 //! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
@@ -23,9 +23,9 @@
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
 //! a configuration change names. A disk of the same cluster without a vote is a *learner*: either a disk that was
 //! removed, or a new disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an
-//! emptied directory, a disk that has joined knows the cluster id and the bootstrap's list of nonces. A learner follows
-//! the log and serves log entries to peers ([`crate::replica::membership::learners`]). A link belongs to the disk that
-//! last sent `Hello` on it, and votes that arrive on the link count only if that disk has a vote.
+//! emptied directory, a disk that has joined knows the cluster id and the bootstrap's list of disk ids. A learner
+//! follows the log and serves log entries to peers ([`crate::replica::membership::learners`]). A link belongs to the
+//! disk that last sent `Hello` on it, and votes that arrive on the link count only if that disk has a vote.
 //!
 //! # Why a vote is never attributed to the wrong disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
@@ -49,7 +49,7 @@ use crate::{
     paxos::AfterSync,
     replica::{
         Replica,
-        election::timer::Evidence,
+        election::timer::ElectionEvent,
         member::Member,
         step_context::{Effect, StepContext},
     },
@@ -74,13 +74,13 @@ pub(super) fn reason_to_reject(
 /// Checks the sender of `hello` against this member's sighting of it. Returns the reason if the sender is superseded or
 /// an old copy.
 fn check_sender_lineage(context: &StepContext, hello: &Hello) -> Option<LinkRejection> {
-    let sighting = context.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
-    hello.lineage.conflict(hello.incarnation, hello.recovered, sighting).map(Into::into)
+    let sighting = context.journal.identity().lineage.sighting(hello.node, hello.directory_id)?;
+    hello.lineage.conflict(hello.incarnation, hello.recovered_votes, sighting).map(Into::into)
 }
 
 impl Member {
     /// Peers repeat their rejections and status reports. So one that arrived before the returned time is out of date.
-    pub(crate) fn report_cutoff(&self, now: Time) -> Time {
+    pub(crate) fn stale_report_cutoff(&self, now: Time) -> Time {
         now - self.timeout().max(self.retry_interval()).times(3)
     }
 
@@ -88,14 +88,14 @@ impl Member {
     pub(crate) fn rejection(&self, now: Time) -> Option<(NodeId, LinkRejection)> {
         let (peer, reason, rejected_at) = self.links.rejection?;
         let is_admitted_since = self.links.status(peer).is_some_and(|(_, reported_at)| reported_at > rejected_at);
-        (rejected_at >= self.report_cutoff(now) && !is_admitted_since).then_some((peer, reason))
+        (rejected_at >= self.stale_report_cutoff(now) && !is_admitted_since).then_some((peer, reason))
     }
 }
 
 impl PeerEvidence {
     /// Repeats `Hello` on links whose peer has not responded.
     pub(crate) fn retry_hello(&mut self, context: &mut StepContext, member: &Member) {
-        let silent = member.links.connected.difference(member.links.known());
+        let silent = member.links.connected.difference(member.links.peers_with_valid_hello());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
         // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
         let targets = if member.is_running() && member.votes() { silent } else { member.links.connected };
@@ -111,21 +111,21 @@ impl PeerEvidence {
 
     pub(super) fn hello(&self, context: &StepContext, member: &Member, wants_response: bool) -> Box<Hello> {
         Box::new(Hello {
-            levels: (feature_level::FIRST_FEATURE_LEVEL, member.links.level),
+            feature_levels: (feature_level::FIRST_FEATURE_LEVEL, member.links.feature_level),
             node: member.id,
-            nonce: member.links.nonce,
+            directory_id: member.links.directory_id,
             incarnation: member.incarnation,
             bootstrapped: member.links.bootstrap.clone().filter(|_| member.links.is_bootstrap_durable),
-            complete: member.links.is_bootstrap_complete,
-            genesis: member.links.genesis,
-            answer: wants_response,
+            is_bootstrap_complete: member.links.is_bootstrap_complete,
+            genesis_hash: member.links.genesis,
+            wants_reply: wants_response,
             capacity: member.options.capacity,
             lineage: context.journal.identity().lineage.clone(),
-            recovered: self.copies.recovered,
+            recovered_votes: self.copy_detector.recovered,
             has_syncs: member.options.has_syncs,
             prefix: member.log().prefix(),
             addresses: member.named_addresses().cloned().map(Box::new),
-            program: member.links.program.clone(),
+            binary: member.links.binary.clone(),
         })
     }
 }
@@ -143,24 +143,24 @@ impl Replica {
     /// campaigns at once. So does the first member with the best role in a new cluster. If there is a leader after all,
     /// the pre-vote fails.
     fn await_leader(&mut self, context: &mut StepContext) {
-        self.election.observe(context, Evidence::WaitBegan);
+        self.election.observe(context, ElectionEvent::WaitBegan);
         let first = self.member.members().iter().min_by_key(|id| self.member.role_of(*id));
         let is_first = self.member.promised() == View::ZERO && first == Some(self.member.id);
         if self.member.voters().without(self.member.id).is_empty() || is_first && self.member.options.elect_at_bootstrap
         {
-            self.election.observe(context, Evidence::NoLeader);
+            self.election.observe(context, ElectionEvent::NoLeader);
         }
     }
 
     /// Records that a link came up or went down. `sends_hello` is false until [`Replica::start`], which sends `Hello`
     /// itself.
-    pub fn link(&mut self, context: &mut StepContext, peer: NodeId, up: bool, sends_hello: bool) {
+    pub fn on_link_change(&mut self, context: &mut StepContext, peer: NodeId, up: bool, sends_hello: bool) {
         if !self.member.is_peer(peer) {
             return context.ignore(Ignored::NotAMember);
         }
         // The peer may have restarted, so forget what is known about the link.
         self.peer_evidence.link_reset(context, &self.member, peer);
-        self.member.links.unlink(peer, context.now);
+        self.member.links.reset_link(peer, context.now);
         self.member.paces.forget(peer);
         self.catch_up.link_reset(peer);
 
@@ -172,7 +172,7 @@ impl Replica {
         } else {
             self.member.links.connected.remove(peer);
             if self.member.followed_leader == Some(peer) {
-                self.election.observe(context, Evidence::LinkBroke);
+                self.election.observe(context, ElectionEvent::LinkBroke);
             }
         }
     }
@@ -184,28 +184,29 @@ impl Replica {
                 self.complete_bootstrap(context, false);
             }
             if matches!(reason, LinkRejection::OldCopy | LinkRejection::Incarnation)
-                && self.member.links.voter(from) == Some(hello.nonce)
+                && self.member.links.voting_disk(from) == Some(hello.directory_id)
             {
                 self.peer_evidence.rejected_copies.insert(from);
             }
-            context.emit_event(NodeEvent::LinkRejected { peer: from, why: reason });
-            let nonce = hello.nonce;
+            context.emit_event(NodeEvent::LinkRejected { peer: from, reason });
+            let directory_id = hello.directory_id;
             let incarnation = hello.incarnation;
-            return context.send_to(from, PeerMessage::Refused { nonce, incarnation, why: reason });
+            return context.send_to(from, PeerMessage::Refused { directory_id, incarnation, reason });
         }
         if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {
             // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
             return context.ignore(Ignored::NotRunning);
         }
-        if let Some((_, nonces)) = &hello.bootstrapped
+        if let Some((_, directory_ids)) = &hello.bootstrapped
             && self.member.links.bootstrap.is_none()
-            && nonces.get(self.member.links.members.rank(self.member.id)) != Some(&self.member.links.nonce)
+            && directory_ids.get(self.member.links.members.rank(self.member.id))
+                != Some(&self.member.links.directory_id)
         {
             // The cluster was bootstrapped with another disk under this node's id.
-            self.member.links.unverify(from);
+            self.member.links.mark_unverified(from);
             return self.member.links.rejection = Some((from, LinkRejection::Disk, context.now));
         }
-        if self.detect_fork(context, from, Some(hello.nonce), hello.prefix) {
+        if self.detect_fork(context, from, Some(hello.directory_id), hello.prefix) {
             return;
         }
         if let Some(reason) = self.peer_evidence.check_own_lineage(context, &self.member, hello) {
@@ -226,11 +227,11 @@ impl Replica {
             self.bootstrap(context, None);
         }
         self.peer_evidence.observe_hello(context, &self.member, hello);
-        self.complete_bootstrap(context, hello.complete);
+        self.complete_bootstrap(context, hello.is_bootstrap_complete);
         if self.member.paxos.has_recovered() {
             self.update_capacities();
         }
-        if hello.answer {
+        if hello.wants_reply {
             self.peer_evidence.send_hello(context, &self.member, NodeSet::only(from), false);
         }
         // The startup options must follow this node's `Hello`. That `Hello` has been sent by now: either before the
@@ -254,30 +255,34 @@ impl Replica {
         self.member.links.peer_mut(from).startup_options = Some(startup_options);
     }
 
-    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all members are
+    /// Step 1 of the bootstrap: persists the list of disk ids and the cluster id. Does nothing unless all members are
     /// connected, or a bootstrapped member has sent the list (`received`).
     fn bootstrap(&mut self, context: &mut StepContext, received: Option<(ClusterId, Vec<DataDirectoryId>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
         }
-        let seen_disks = Some(self.member.links.disks()).filter(|_| self.member.reachable() == self.member.members());
-        let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
-        if nonces.len() != self.member.members().len() {
+        let seen_disks =
+            Some(self.member.links.voting_disks()).filter(|_| self.member.reachable() == self.member.members());
+        let Some(directory_ids) = received.as_ref().map(|(_, directory_ids)| directory_ids.clone()).or(seen_disks)
+        else {
+            return;
+        };
+        if directory_ids.len() != self.member.members().len() {
             return context.ignore(Ignored::OutOfRange);
         }
-        let cluster = self.member.paxos.configuration().cluster_id(&nonces);
+        let cluster = self.member.paxos.configuration().cluster_id(&directory_ids);
         if let Some((claimed, _)) = received
             && claimed != cluster
         {
             return context.ignore(Ignored::NotAMember);
         }
-        self.member.links.enter(self.member.members(), &nonces);
-        self.member.links.bootstrap = Some((cluster, nonces.clone()));
-        context.journal.record_bootstrap(cluster, nonces);
-        self.withheld.push(context.journal, AfterSync::new(Effect::Bootstrapped));
+        self.member.links.enter(self.member.members(), &directory_ids);
+        self.member.links.bootstrap = Some((cluster, directory_ids.clone()));
+        context.journal.record_bootstrap(cluster, directory_ids);
+        self.withheld_effects.push(context.journal, AfterSync::new(Effect::Bootstrapped));
     }
 
-    pub(crate) fn bootstrap_durable(&mut self, context: &mut StepContext) {
+    pub(crate) fn on_bootstrap_durable(&mut self, context: &mut StepContext) {
         self.member.links.is_bootstrap_durable = true;
         self.member.links.bootstrapped_members.insert(self.member.id);
         self.complete_bootstrap(context, false);
@@ -306,31 +311,31 @@ impl Replica {
         &mut self,
         context: &mut StepContext,
         from: NodeId,
-        nonce: DataDirectoryId,
+        directory_id: DataDirectoryId,
         incarnation: Incarnation,
         reason: LinkRejection,
     ) {
-        if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
+        if (directory_id, incarnation) != (self.member.links.directory_id, self.member.incarnation) {
             return context.ignore(Ignored::OtherIncarnation);
         }
         // Operators act on a reported rejection. Only a learner expects one from an id that it does not know, because
         // its list of members may be outdated.
-        if self.member.votes() && !self.member.members().contains(from) && !self.member.links.is_known(from) {
+        if self.member.votes() && !self.member.members().contains(from) && !self.member.links.has_valid_hello(from) {
             return context.ignore(Ignored::NotAMember);
         }
         let is_from_voter = self.member.is_accepted_voter(from);
-        let lacks_version = |version| self.member.links.program.as_ref().is_some_and(|binary| binary.version < version);
+        let lacks_version = |version| self.member.links.binary.as_ref().is_some_and(|binary| binary.version < version);
         match reason {
             LinkRejection::Clone if is_from_voter => self.retire(Quarantine::OldCopy),
             LinkRejection::Outdated(version) if is_from_voter && lacks_version(version) => {
                 self.stop_with_fault(Fault::Outdated { version })
             }
-            LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { by: from }),
+            LinkRejection::Incarnation if is_from_voter => self.stop_with_fault(Fault::Superseded { peer: from }),
             // Any other rejection proves nothing, and is harmless, because the peer counts no vote of this process.
             // This member keeps repeating its `Hello`.
             _ => {
                 self.member.links.rejection = Some((from, reason, context.now));
-                context.emit_event(NodeEvent::LinkRejected { peer: from, why: reason });
+                context.emit_event(NodeEvent::LinkRejected { peer: from, reason });
             }
         }
     }

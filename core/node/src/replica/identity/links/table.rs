@@ -19,15 +19,15 @@ const DISKS_REMEMBERED_MAX: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Links {
     me: NodeId,
-    pub(super) nonce: DataDirectoryId,
+    pub(super) directory_id: DataDirectoryId,
     /// The highest [feature level](crate::configuration::feature_level) that this node supports.
-    pub(super) level: u32,
-    pub(crate) program: Option<BinaryInfo>,
+    pub(super) feature_level: u32,
+    pub(crate) binary: Option<BinaryInfo>,
     /// The [version](crate::service::Service::version) of this node's state.
     pub(crate) version: u32,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub(super) genesis: u64,
-    /// Cluster id and disk nonces, once handed to the journal.
+    /// Cluster id and disk ids, once handed to the journal.
     pub(super) bootstrap: Option<(ClusterId, Vec<DataDirectoryId>)>,
     /// Whether `bootstrap` is durable here.
     pub(super) is_bootstrap_durable: bool,
@@ -48,13 +48,13 @@ pub(crate) struct Links {
     pub(super) connected: NodeSet,
     pub(super) members: NodeSet,
     /// Indexed by node id, up to the highest id that has been a member or has sent `Hello`.
-    peers: Vec<Peer>,
+    peers: Vec<PeerLink>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct PeerLink {
     /// The disk that votes under this id.
-    voter: Option<DataDirectoryId>,
+    voting_disk: Option<DataDirectoryId>,
     /// The disk that most recently sent a valid `Hello` on the link.
     linked_disk: Option<DataDirectoryId>,
     /// The latest start of each disk that this process has admitted.
@@ -64,8 +64,8 @@ pub(super) struct Peer {
     /// When the link to the voting disk last went down.
     went_down_at: Option<Time>,
     /// The highest feature level that the peer's binary supports.
-    level: Option<u32>,
-    program: Option<BinaryInfo>,
+    feature_level: Option<u32>,
+    binary: Option<BinaryInfo>,
     /// The capacity in the latest `Hello`, with the disk that sent it.
     capacity: Option<(DataDirectoryId, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
@@ -78,14 +78,14 @@ pub(super) struct Peer {
 }
 
 /// A peer of which nothing is known.
-static UNKNOWN: Peer = Peer {
-    voter: None,
+static UNKNOWN: PeerLink = PeerLink {
+    voting_disk: None,
     linked_disk: None,
     incarnations: BTreeMap::new(),
     lagged_at: Time::ZERO,
     went_down_at: None,
-    level: None,
-    program: None,
+    feature_level: None,
+    binary: None,
     capacity: None,
     startup_options: None,
     addresses: None,
@@ -98,9 +98,9 @@ impl Links {
         let members = epoch_config.configuration.quorums().members();
         let mut links = Self {
             me: config.node,
-            nonce: identity.nonce,
-            level: config.options.level,
-            program: None,
+            directory_id: identity.directory_id,
+            feature_level: config.options.level,
+            binary: None,
             version: 1,
             genesis: identity.genesis,
             is_bootstrap_durable: identity.bootstrapped.is_some(),
@@ -119,7 +119,7 @@ impl Links {
         match &identity.bootstrapped {
             Some((_, initial_disks)) if epoch_config.disks.is_empty() => links.enter(members, initial_disks),
             Some(_) => links.enter(members, &epoch_config.disks),
-            None => links.peer_mut(config.node).voter = Some(identity.nonce),
+            None => links.peer_mut(config.node).voting_disk = Some(identity.directory_id),
         }
         links
     }
@@ -142,28 +142,28 @@ impl Links {
     }
 
     /// Whether the other end of the link has sent a valid `Hello`.
-    pub(crate) fn is_known(&self, peer: NodeId) -> bool {
-        self.known().contains(peer)
+    pub(crate) fn has_valid_hello(&self, peer: NodeId) -> bool {
+        self.peers_with_valid_hello().contains(peer)
     }
 
     /// All peers that have sent a valid `Hello`.
-    pub(crate) fn known(&self) -> NodeSet {
+    pub(crate) fn peers_with_valid_hello(&self) -> NodeSet {
         self.verified.union(self.learners)
     }
 
     /// The disk that votes for each member, in member order. Empty until all disks are known.
-    pub(crate) fn disks(&self) -> Vec<DataDirectoryId> {
-        self.members.iter().map(|id| self.voter(id)).collect::<Option<_>>().unwrap_or_default()
+    pub(crate) fn voting_disks(&self) -> Vec<DataDirectoryId> {
+        self.members.iter().map(|id| self.voting_disk(id)).collect::<Option<_>>().unwrap_or_default()
     }
 
     /// The disk that votes under this id.
-    pub(crate) fn voter(&self, id: NodeId) -> Option<DataDirectoryId> {
-        self.peer(id).voter
+    pub(crate) fn voting_disk(&self, id: NodeId) -> Option<DataDirectoryId> {
+        self.peer(id).voting_disk
     }
 
-    /// The nonce of this disk.
-    pub(crate) fn nonce(&self) -> DataDirectoryId {
-        self.nonce
+    /// The id of this disk.
+    pub(crate) fn directory_id(&self) -> DataDirectoryId {
+        self.directory_id
     }
 
     /// The ids of the connected disks without a vote.
@@ -201,7 +201,7 @@ impl Links {
 
     /// The latest status report from the disk on the link, and when it arrived.
     pub(crate) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
-        let Peer { status, linked_disk, .. } = self.peer(id);
+        let PeerLink { status, linked_disk, .. } = self.peer(id);
         status
             .as_ref()
             .filter(|(status, _)| Some(status.disk) == *linked_disk)
@@ -217,19 +217,19 @@ impl Links {
         for id in self.members.union(members).iter() {
             let disk = disks.get(members.rank(id)).copied().filter(|_| members.contains(id));
             let peer = self.peer_mut(id);
-            if peer.voter != disk {
-                peer.voter = disk;
+            if peer.voting_disk != disk {
+                peer.voting_disk = disk;
                 peer.went_down_at = None;
-                self.classify(id);
+                self.classify_link(id);
             }
         }
         self.members = members;
-        self.votes = self.voter(self.me) == Some(self.nonce);
+        self.votes = self.voting_disk(self.me) == Some(self.directory_id);
     }
 
     /// Classifies the disk at the other end of the link as a voter, a learner, or neither.
-    fn classify(&mut self, id: NodeId) {
-        let Peer { voter, linked_disk, .. } = self.peer(id);
+    fn classify_link(&mut self, id: NodeId) {
+        let PeerLink { voting_disk: voter, linked_disk, .. } = self.peer(id);
         let is_known = linked_disk.is_some();
         let votes = linked_disk == voter;
         for (set, belongs) in [(&mut self.verified, is_known && votes), (&mut self.learners, is_known && !votes)] {
@@ -243,26 +243,29 @@ impl Links {
         let is_up = self.connected.contains(from);
         let is_bootstrapping = self.bootstrap.is_none();
         let peer = self.peer_mut(from);
-        peer.level = Some(hello.levels.1);
-        peer.program.clone_from(&hello.program);
-        peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
-        peer.addresses =
-            hello.addresses.clone().filter(|addresses| addresses.are_valid()).map(|addresses| (hello.nonce, addresses));
+        peer.feature_level = Some(hello.feature_levels.1);
+        peer.binary.clone_from(&hello.binary);
+        peer.capacity = hello.capacity.map(|capacity| (hello.directory_id, capacity));
+        peer.addresses = hello
+            .addresses
+            .clone()
+            .filter(|addresses| addresses.are_valid())
+            .map(|addresses| (hello.directory_id, addresses));
         if is_bootstrapping {
-            peer.voter = Some(hello.nonce);
+            peer.voting_disk = Some(hello.directory_id);
         }
-        peer.incarnations.insert(hello.nonce, hello.start());
-        let protected_disks = [peer.voter, Some(hello.nonce)];
+        peer.incarnations.insert(hello.directory_id, hello.start());
+        let protected_disks = [peer.voting_disk, Some(hello.directory_id)];
         if peer.incarnations.len() > DISKS_REMEMBERED_MAX
             && let Some(old) = peer.incarnations.keys().copied().find(|disk| !protected_disks.contains(&Some(*disk)))
         {
             peer.incarnations.remove(&old);
         }
-        let is_newly_bound = is_up && peer.linked_disk != Some(hello.nonce);
+        let is_newly_bound = is_up && peer.linked_disk != Some(hello.directory_id);
         if is_newly_bound {
-            peer.linked_disk = Some(hello.nonce);
+            peer.linked_disk = Some(hello.directory_id);
             peer.lagged_at = now;
-            self.classify(from);
+            self.classify_link(from);
         }
         is_newly_bound
     }
@@ -270,23 +273,23 @@ impl Links {
     /// Marks the link as unverified until the peer sends another `Hello`. Besides a reset of the link, the reason may
     /// be a message from `peer` that cannot have come from the disk recorded for this link. Such a message shows that a
     /// delayed `Hello` was mistaken for a current one.
-    pub(crate) fn unverify(&mut self, peer: NodeId) {
+    pub(crate) fn mark_unverified(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked_disk = None;
-        self.classify(peer);
+        self.classify_link(peer);
     }
 
     /// Resets the link to `peer` after a disconnect or reconnect.
-    pub(super) fn unlink(&mut self, peer: NodeId, now: Time) {
+    pub(super) fn reset_link(&mut self, peer: NodeId, now: Time) {
         if self.verified.contains(peer) {
             self.peer_mut(peer).went_down_at = Some(now);
         }
-        self.unverify(peer);
+        self.mark_unverified(peer);
     }
 
     /// Whether `hello` comes from a disk of this cluster that is not the voting disk of member `from`.
     pub(super) fn is_learner(&self, from: NodeId, hello: &Hello) -> bool {
         let joined = self.bootstrap.is_some() && hello.bootstrapped.is_some();
-        joined && self.peer(from).voter != Some(hello.nonce)
+        joined && self.peer(from).voting_disk != Some(hello.directory_id)
     }
 
     // ---- The bootstrap.
@@ -308,11 +311,11 @@ impl Links {
 
     // ---- Peers.
 
-    pub(super) fn peer(&self, id: NodeId) -> &Peer {
+    pub(super) fn peer(&self, id: NodeId) -> &PeerLink {
         self.peers.get(usize::from(id.0)).unwrap_or(&UNKNOWN)
     }
 
-    pub(super) fn peer_mut(&mut self, id: NodeId) -> &mut Peer {
+    pub(super) fn peer_mut(&mut self, id: NodeId) -> &mut PeerLink {
         let position = usize::from(id.0);
         if self.peers.len() <= position {
             self.peers.resize(position + 1, UNKNOWN.clone());
@@ -322,7 +325,7 @@ impl Links {
 
     /// The latest incarnation seen of the disk that votes.
     pub(crate) fn incarnation(&self, peer: NodeId) -> Option<Incarnation> {
-        Some(self.latest_start(peer, self.voter(peer)?)?.incarnation)
+        Some(self.latest_start(peer, self.voting_disk(peer)?)?.incarnation)
     }
 
     pub(in crate::replica::identity) fn latest_start(&self, peer: NodeId, disk: DataDirectoryId) -> Option<Start> {
@@ -347,18 +350,18 @@ impl Links {
 
     /// The addresses that the voting disk of `id` has announced.
     pub(crate) fn addresses(&self, id: NodeId) -> Option<&Addresses> {
-        let Peer { addresses, voter, .. } = self.peer(id);
+        let PeerLink { addresses, voting_disk: voter, .. } = self.peer(id);
         addresses.as_ref().filter(|(sender, _)| Some(*sender) == *voter).map(|(_, addresses)| &**addresses)
     }
 
     /// The binary that the latest valid `Hello` under this id described.
     pub(crate) fn binary_of(&self, id: NodeId) -> Option<&BinaryInfo> {
-        self.peer(id).program.as_ref()
+        self.peer(id).binary.as_ref()
     }
 
     /// Whether the highest feature level that the peer has announced is below `level`.
-    pub(crate) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
-        self.peer(id).level.is_some_and(|supported| supported < level)
+    pub(crate) fn is_below_feature_level(&self, id: NodeId, level: u32) -> bool {
+        self.peer(id).feature_level.is_some_and(|supported| supported < level)
     }
 
     /// The startup options of the other members that have reported theirs.
@@ -377,25 +380,26 @@ impl Links {
         (level_min, epoch, absent_since): (u32, Epoch, Time),
     ) -> Option<LinkRejection> {
         let peer = self.peer(from);
-        if hello.levels.0 > self.level || hello.levels.1 < level_min {
+        if hello.feature_levels.0 > self.feature_level || hello.feature_levels.1 < level_min {
             Some(LinkRejection::Version)
-        } else if hello.genesis != self.genesis {
+        } else if hello.genesis_hash != self.genesis {
             Some(LinkRejection::Genesis)
         } else if hello.node != from || !self.members.contains(from) && hello.bootstrapped.is_none() {
             Some(LinkRejection::NotAMember)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRejection::Cluster)
         } else if hello.bootstrapped.is_some()
-            && hello.program.as_ref().is_some_and(|binary| binary.version < self.version)
+            && hello.binary.as_ref().is_some_and(|binary| binary.version < self.version)
         {
             Some(LinkRejection::Outdated(self.version))
-        } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
+        } else if peer.incarnations.get(&hello.directory_id).is_some_and(|known| hello.incarnation < known.incarnation)
+        {
             Some(LinkRejection::Incarnation)
         } else if self.is_learner(from, hello) {
             let is_taken = self.verified.contains(from)
                 || peer.went_down_at.is_some_and(|went_down_at| went_down_at > absent_since);
             is_taken.then_some(LinkRejection::Taken(epoch))
-        } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
+        } else if self.bootstrap.is_some() && peer.voting_disk != Some(hello.directory_id) {
             Some(LinkRejection::Disk)
         } else {
             None

@@ -11,27 +11,27 @@ use crate::{
 use alloc::vec;
 
 const N1: NodeId = NodeId(1);
-/// The nonce of the disk with which n1 votes.
+/// The id of the disk with which n1 votes.
 const VOTER: u128 = 2;
 
 /// The `Hello` of a disk of n1.
 fn hello(disk: u128, incarnation: u64) -> Hello {
     Hello {
-        levels: (1, 2),
+        feature_levels: (1, 2),
         node: N1,
-        nonce: DataDirectoryId(disk),
+        directory_id: DataDirectoryId(disk),
         incarnation: Incarnation(incarnation),
         bootstrapped: Some((ClusterId(7), vec![DataDirectoryId(1), DataDirectoryId(VOTER)])),
-        complete: true,
-        genesis: 0,
-        answer: false,
+        is_bootstrap_complete: true,
+        genesis_hash: 0,
+        wants_reply: false,
         capacity: None,
         lineage: Default::default(),
-        recovered: crate::RecoveredVotes::NONE,
+        recovered_votes: crate::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
-        program: None,
+        binary: None,
     }
 }
 
@@ -39,10 +39,10 @@ fn links() -> Links {
     let node = NodeId(0);
     let spec = ConfigurationSpec { members: vec![NodeId(0), N1], ..Default::default() };
     let configuration = Configuration::new(spec).unwrap();
-    let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
+    let Hello { directory_id, incarnation, genesis_hash: genesis, bootstrapped, .. } = hello(1, 1);
     let identity = Identity {
         node,
-        nonce,
+        directory_id,
         incarnation,
         promised: View::ZERO,
         genesis,
@@ -68,10 +68,10 @@ fn hello_is_rejected_with_its_reason() {
     let mut links = links();
     links.record_hello(N1, &hello(VOTER, 5), Time::ZERO);
     for (hello, expected) in [
-        (Hello { levels: (2, 2), ..hello(VOTER, 5) }, None),
-        (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
-        (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
-        (Hello { genesis: 1, ..hello(VOTER, 5) }, Some(LinkRejection::Genesis)),
+        (Hello { feature_levels: (2, 2), ..hello(VOTER, 5) }, None),
+        (Hello { feature_levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
+        (Hello { feature_levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRejection::Version)),
+        (Hello { genesis_hash: 1, ..hello(VOTER, 5) }, Some(LinkRejection::Genesis)),
         (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRejection::NotAMember)),
         (Hello { bootstrapped: Some((ClusterId(8), vec![])), ..hello(VOTER, 5) }, Some(LinkRejection::Cluster)),
         (hello(VOTER, 4), Some(LinkRejection::Incarnation)),
@@ -80,7 +80,7 @@ fn hello_is_rejected_with_its_reason() {
     ] {
         assert_eq!(rejection(&links, &hello), expected, "{hello:?}");
     }
-    assert_eq!([2, 3].map(|level| links.is_older_than(N1, level)), [false, true]);
+    assert_eq!([2, 3].map(|level| links.is_below_feature_level(N1, level)), [false, true]);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
     for (went_down_at, expected) in [(10, None), (11, Some(LinkRejection::Taken(Epoch::ZERO)))] {
         let mut links = links();
         links.record_hello(N1, &hello(VOTER, 1), Time::ZERO);
-        links.unlink(N1, Time(went_down_at));
+        links.reset_link(N1, Time(went_down_at));
         assert_eq!(rejection(&links, &hello(3, 1)), expected);
     }
 }
